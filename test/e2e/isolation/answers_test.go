@@ -53,10 +53,7 @@ func TestAReplacedNodeGivesNoAnswerThatMovesOrStopsAClient(t *testing.T) {
 
 				c.separate(fault.rule, c.victim, c.others(c.victim), brokerPort, controllerPort)
 				at := func(topic string, partition int32) conn {
-					c.Eventually(func() error {
-						return harness.Expect(c.leaderOf(topic, partition, c.controller) != c.victim, "want a new leader")
-					})
-					return c.connect(c.leaderOf(topic, partition, c.controller))
+					return c.connect(c.awaitSuccessor(topic, partition, c.victim, c.controller))
 				}
 				leader := at("orders", partition)
 				idempotent.BaseSequence = 1
@@ -278,6 +275,78 @@ func TestTheLatestOffsetCostsOneRoundTripAndNeedsNoDeadReplica(t *testing.T) {
 		c.Node(c.bystander).Host.Disconnect(true)
 		if end, err := n.listOffset("orders", partition, latest); end != records {
 			t.Errorf("want the offset %d while a silent replica is in the ISR, got %d and the error %v", records, end, err)
+		}
+	})
+}
+
+// The victim is elected with 10 records of epoch 0, while its follower has 11. The follower is elected next, before it has
+// truncated its log, and commits the eleventh record.
+func TestADeposedLeaderDoesNotSendBackTheConsumersOfALongerEpoch(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		partition := c.ledBy(c.controller, "orders")
+		forFetch, forEpoch := c.connect(c.victim), c.connect(c.victim)
+		c.separate(simnet.Drop, c.victim, c.others(c.victim), brokerPort)
+		c.Must(c.connect(c.controller).produce("orders", partition, 1, producer{}, "eleventh"))
+		c.lead("orders", partition, []int{c.victim, c.controller, c.bystander})
+		c.cutOff(c.victim)
+		leader := c.connect(c.awaitSuccessor("orders", partition, c.victim, c.controller))
+		c.Eventually(func() error {
+			size, err := leader.fetch("orders", partition, records, 0)
+			return harness.Expect(size > 0, "want the eleventh record, got the error %v", err)
+		})
+
+		var asking sync.WaitGroup
+		asking.Go(func() {
+			end, err := forEpoch.endOfEpoch(partition, 0)
+			expectRetry(t, "the end of epoch 0", end, err)
+		})
+		size, err := forFetch.fetch("orders", partition, records+1, 0)
+		expectRetry(t, "a Fetch after the eleventh record", size, err)
+		asking.Wait()
+	})
+}
+
+// With KIP-890, a transaction can begin at the next coordinator without the producer's knowledge, and each commit raises the
+// producer epoch. The former coordinator would respond with INVALID_TXN_STATE and PRODUCER_FENCED.
+func TestAReplacedCoordinatorDoesNotStopAProducerThatUsesKIP890(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		id, state := c.nameAt(c.victim, kafka.TransactionTopic), c.ledBy(c.victim, kafka.TransactionTopic)
+		p := c.connect(c.victim).initProducer(&id)
+		commit := func(n conn, epoch int16) error {
+			resp, err := send[*kmsg.EndTxnResponse](n, &kmsg.EndTxnRequest{
+				Version: 5, TransactionalID: id, ProducerID: p.ID, ProducerEpoch: epoch, Commit: true,
+			})
+			if err != nil {
+				return err
+			}
+			return kerr.ErrorForCode(resp.ErrorCode)
+		}
+		forFirst, forSecond := c.connect(c.victim), c.connect(c.victim)
+		c.cutOff(c.victim)
+		next := c.connect(c.awaitSuccessor(kafka.TransactionTopic, state, c.victim, c.controller))
+		next.begin(p)
+		c.Must(commit(next, p.Epoch))
+
+		var asking sync.WaitGroup
+		asking.Go(func() {
+			expectRetry(t, "the commit of a transaction that it has missed", nil, commit(forFirst, p.Epoch))
+		})
+		expectRetry(t, "a commit with the next producer epoch", nil, commit(forSecond, p.Epoch+1))
+		asking.Wait()
+	})
+}
+
+func TestACutOffNodeDoesNotSayThatANewTopicIsUnknown(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		early := c.connect(c.victim)
+		c.cutOff(c.victim)
+		time.Sleep(3 * time.Second)
+		resp, err := send[*kmsg.MetadataResponse](early, &kmsg.MetadataRequest{
+			Version: 12, Topics: []kmsg.MetadataRequestTopic{{Topic: new("new")}},
+		})
+		c.Must(err)
+		if err := kerr.ErrorForCode(resp.Topics[0].ErrorCode); !errors.Is(err, kerr.LeaderNotAvailable) {
+			t.Errorf("want LEADER_NOT_AVAILABLE for a topic that may have been created since the cut, got %v", err)
 		}
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/protocol/rpc"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/virtual"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
@@ -275,4 +276,14 @@ func (n conn) endTxn(p producer, commit bool) error {
 		return err
 	}
 	return kerr.ErrorForCode(resp.ErrorCode)
+}
+
+// awaitSuccessor returns the node that leads a partition after a former leader, once the node accordingTo knows of that.
+func (c *cluster) awaitSuccessor(topic string, partition int32, former, accordingTo int) (successor int) {
+	c.T.Helper()
+	c.Eventually(func() error {
+		successor = c.leaderOf(topic, partition, accordingTo)
+		return harness.Expect(successor != former && successor > 0, "want a new leader of %s-%d", topic, partition)
+	})
+	return successor
 }

@@ -155,3 +155,37 @@ func TestALateCommitInATransactionDoesNotReplaceALaterOne(t *testing.T) {
 		}
 	})
 }
+
+func TestALateInitProducerIDDoesNotFenceAProducerThatStartedAtAnotherCoordinator(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		id, state := c.nameAt(c.victim, kafka.TransactionTopic), c.ledBy(c.victim, kafka.TransactionTopic)
+		givenUp := c.connect(c.victim)
+		c.lead(kafka.TransactionTopic, state, []int{c.bystander, c.victim, c.controller})
+		p := c.connect(c.bystander).initProducer(&id)
+		c.lead(kafka.TransactionTopic, state, []int{c.victim, c.bystander, c.controller})
+		_, err := send[*kmsg.InitProducerIDResponse](givenUp, &kmsg.InitProducerIDRequest{
+			Version: 4, TransactionalID: &id, TransactionTimeoutMillis: 60_000, ProducerID: -1, ProducerEpoch: -1,
+		})
+		expectClosed(t, "the late InitProducerId", err)
+		c.Must(c.connect(c.victim).addPartition(p, 0))
+	})
+}
+
+func TestALateJoinDoesNotFenceItsStaticMember(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		givenUp, current := c.connect(c.victim), c.connect(c.victim)
+		join := &kmsg.JoinGroupRequest{
+			Version: 5, Group: c.groupAt(c.victim), InstanceID: new("pod-0"), SessionTimeoutMillis: 45_000,
+			RebalanceTimeoutMillis: 45_000, ProtocolType: "test", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "test"}},
+		}
+		joined, err := send[*kmsg.JoinGroupResponse](current, join)
+		c.Must(err)
+		_, err = send[*kmsg.JoinGroupResponse](givenUp, join)
+		expectClosed(t, "the late JoinGroup", err)
+		synced, err := send[*kmsg.SyncGroupResponse](current, &kmsg.SyncGroupRequest{
+			Version: 3, Group: join.Group, Generation: joined.Generation, MemberID: joined.MemberID, InstanceID: join.InstanceID,
+		})
+		c.Must(err)
+		c.Must(kerr.ErrorForCode(synced.ErrorCode))
+	})
+}

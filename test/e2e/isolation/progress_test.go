@@ -10,7 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -35,6 +37,12 @@ var cuts = map[string]struct {
 	"a node from all others, by a firewall that refuses": {
 		func(c *cluster) func() {
 			return c.separate(simnet.Reject, c.victim, c.others(c.victim), brokerPort, controllerPort)
+		},
+		func(c *cluster) []int { return c.IDs },
+	},
+	"a node from all others, by a firewall that resets": {
+		func(c *cluster) func() {
+			return c.separate(simnet.RejectWithReset, c.victim, c.others(c.victim), brokerPort, controllerPort)
 		},
 		func(c *cluster) []int { return c.IDs },
 	},
@@ -212,4 +220,88 @@ func TestAWriteDoesNotWaitLongForACoordinatorAcrossABrokenLink(t *testing.T) {
 			t.Errorf("the write has waited for %v, want an error before the coordinator moves, after 5 s", took)
 		}
 	})
+}
+
+func TestApplicationsMakeProgressDuringASequenceOfFaults(t *testing.T) {
+	for name, faults := range map[string]func(*cluster){
+		"a broker is cut off while another is still demoted for an earlier cut": func(c *cluster) {
+			heal := c.separate(simnet.Drop, c.bystander, c.others(c.bystander), brokerPort)
+			time.Sleep(10 * time.Second)
+			heal()
+			time.Sleep(10 * time.Second)
+			c.separate(simnet.Drop, c.victim, c.others(c.victim), brokerPort)
+		},
+		"the end of a broken link that was not demoted loses its other link": func(c *cluster) {
+			c.filter(simnet.Drop, []int{c.victim}, []int{c.bystander}, brokerPort)
+			time.Sleep(20 * time.Second)
+			c.separate(simnet.Drop, c.victim, c.others(c.victim), brokerPort)
+		},
+		"the links of a node fail for four seconds in every five": func(c *cluster) {
+			for range 10 {
+				heal := c.cutOff(c.victim)
+				time.Sleep(4 * time.Second)
+				heal()
+				time.Sleep(time.Second)
+			}
+		},
+		"the active controller receives nothing": func(c *cluster) {
+			c.Network.Block(c.victim, c.controller)
+			c.Network.Block(c.bystander, c.controller)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(t *testing.T, c *cluster) {
+				seen := c.runApplications(c.victim)
+				time.Sleep(5 * time.Second)
+				faults(c)
+				time.Sleep(70 * time.Second)
+				pause := seen.longestPause()
+				t.Logf("the longest pause was %v", pause.Round(100*time.Millisecond))
+				if pause > maxPause {
+					t.Errorf("a partition delivered no record for %v, want at most %v", pause, maxPause)
+				}
+			})
+		})
+	}
+}
+
+func TestANewProducerDoesNotWaitAtAnIsolatedNode(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		c.cutOff(c.victim)
+		time.Sleep(6 * time.Second)
+		n, err := c.dial(c.victim, "kgo")
+		c.Must(err)
+		for range 2001 { // more than the producer IDs that the broker has in stock
+			resp, err := send[*kmsg.InitProducerIDResponse](n, &kmsg.InitProducerIDRequest{Version: 4, ProducerID: -1, ProducerEpoch: -1})
+			if err != nil {
+				t.Fatalf("want a producer ID or an error code at once, got %v", err)
+			}
+			if resp.ErrorCode != 0 {
+				expectRetry(t, "InitProducerId", nil, kerr.ErrorForCode(resp.ErrorCode))
+				return
+			}
+		}
+	})
+}
+
+func TestABrokenLinkIsStillNoticedAfterARestart(t *testing.T) {
+	for name, rule := range map[string]simnet.Rule{"the firewall drops": simnet.Drop, "the firewall refuses": simnet.Reject} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(t *testing.T, c *cluster) {
+				c.separate(rule, c.victim, []int{c.bystander}, brokerPort)
+				c.Kill(c.victim)
+				c.Must(c.Start(c.victim))
+				time.Sleep(20 * time.Second)
+				_, err := c.Admin.CreateTopic(t.Context(), 3, 3, nil, "new")
+				c.Must(err)
+				time.Sleep(time.Second)
+				for partition := range int32(3) {
+					leader := c.connect(c.leaderOf("new", partition, c.controller))
+					if err := leader.produce("new", partition, -1, producer{}, "first"); err != nil {
+						t.Errorf("want a write to partition %d not to wait for the broken link, got %v", partition, err)
+					}
+				}
+			})
+		})
+	}
 }

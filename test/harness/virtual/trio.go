@@ -52,7 +52,7 @@ var trioSettings = []string{
 	"share.coordinator.state.topic.num.partitions=3", "doctor.interval.ms=0", "group.initial.rebalance.delay.ms=0",
 }
 
-// NewTrio starts a cluster. Each setting has the form name=value.
+// NewTrio starts a cluster. Each setting has the form name=value, in which {id} stands for the ID of the node.
 func NewTrio(t *testing.T, settings ...string) *Trio {
 	return startTrio(t, simnet.New(1), 1, settings)
 }
@@ -81,7 +81,10 @@ func startTrio(t *testing.T, network *simnet.Network, firstID int, settings []st
 			"controller.quorum.voters=" + strings.Join(voters, ","),
 			fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://n%d:9093", Address(id), id),
 		}
-		conf, _, err := config.Parse(config.Sources{Set: slices.Concat(trioSettings, own, settings), DataDir: "/data"})
+		for _, setting := range settings {
+			own = append(own, strings.ReplaceAll(setting, "{id}", fmt.Sprint(id)))
+		}
+		conf, _, err := config.Parse(config.Sources{Set: slices.Concat(trioSettings, own), DataDir: "/data"})
 		return conf, err
 	}
 	c.Customize = func(id int, n *Node, options *node.Options) error {
