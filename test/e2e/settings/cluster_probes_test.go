@@ -250,7 +250,10 @@ func repeats(pattern string, n int) func(*cluster) bool {
 
 // redials observes that node 2 gives up a silent connection within five seconds.
 func redials(addr string) func(*cluster) bool {
-	return func(c *cluster) bool { return c.countDuring("n2 dial "+addr, 5, func() { c.Network.Block(1, 2) }) > 0 }
+	return func(c *cluster) bool {
+		advance(1) // the first pings open their connections
+		return c.countDuring("n2 dial "+addr, 5, func() { c.Network.Block(1, 2) }) > 0
+	}
 }
 
 // get returns the body of a page of node 1's HTTP listener, or "" if there is no listener.
