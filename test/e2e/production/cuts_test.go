@@ -36,11 +36,12 @@ func findRoles(c *production.Cluster) roles {
 	return roles{controller, others[0], others[1]}
 }
 
-// separate drops the packets between a machine and some others, in both directions.
-func separate(c *production.Cluster, host string, others []string, ports ...string) (heal func()) {
-	heals := []func(){c.DropPackets(others, host, ports...)}
+// separate applies a rule to the packets between a machine and some others, in both directions.
+func separate(c *production.Cluster, rule production.Rule, host string, others ...string) (heal func()) {
+	ports := []string{brokerPort, controllerPort}
+	heals := []func(){c.Filter(rule, others, host, ports...)}
 	for _, other := range others {
-		heals = append(heals, c.DropPackets([]string{host}, other, ports...))
+		heals = append(heals, c.Filter(rule, []string{host}, other, ports...))
 	}
 	return func() {
 		for _, heal := range heals {
@@ -75,7 +76,7 @@ func TestCutOfOneNodeFromBothOthers(t *testing.T) {
 			"--bootstrap-server " + r.victim + ":9092"
 		c.Sh(listTopics)
 		cut := func() func() {
-			return separate(c, r.victim, []string{r.controller, r.bystander}, brokerPort, controllerPort)
+			return separate(c, production.Drop, r.victim, r.controller, r.bystander)
 		}
 		endureCut(c, "the cut of a node from both others", "broker-isolated", cut, func() {
 			c.Sh("stele user delete leaver --yes")
@@ -88,10 +89,18 @@ func TestCutOfOneNodeFromBothOthers(t *testing.T) {
 	})
 }
 
+func TestCutByAFirewallThatResetsConnections(t *testing.T) {
+	run(t, production.Options{}, func(c *production.Cluster) {
+		r := findRoles(c)
+		cut := func() func() { return separate(c, production.Reset, r.victim, r.controller, r.bystander) }
+		endureCut(c, "the cut of a node by a firewall that resets", "broker-isolated", cut, nil)
+	})
+}
+
 func TestCutOfOneNodeFromTheActiveController(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
 		r := findRoles(c)
-		cut := func() func() { return separate(c, r.victim, []string{r.controller}, brokerPort, controllerPort) }
+		cut := func() func() { return separate(c, production.Drop, r.victim, r.controller) }
 		endureCut(c, "the cut of a node from the active controller", "broker-isolated", cut, nil)
 	})
 }
@@ -99,7 +108,7 @@ func TestCutOfOneNodeFromTheActiveController(t *testing.T) {
 func TestCutOfALeaderFromItsFollowers(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
 		r := findRoles(c)
-		cut := func() func() { return c.DropPackets([]string{r.controller, r.bystander}, r.victim, brokerPort) }
+		cut := func() func() { return c.Filter(production.Drop, []string{r.controller, r.bystander}, r.victim, brokerPort) }
 		endureCut(c, "the cut of a leader from its followers", "link-broken", cut, nil)
 	})
 }
@@ -107,7 +116,7 @@ func TestCutOfALeaderFromItsFollowers(t *testing.T) {
 func TestCutBetweenTwoNodes(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
 		r := findRoles(c)
-		cut := func() func() { return separate(c, r.victim, []string{r.bystander}, brokerPort, controllerPort) }
+		cut := func() func() { return separate(c, production.Drop, r.victim, r.bystander) }
 		endureCut(c, "the cut between two nodes", "link-broken", cut, nil)
 	})
 }
@@ -128,7 +137,7 @@ func TestCutOfTheActiveControllerWhileMembersLeaveItsGroups(t *testing.T) {
 			for _, pair := range early {
 				pair.AwaitClosed()
 			}
-			return separate(c, r.controller, []string{r.victim, r.bystander}, brokerPort, controllerPort)
+			return separate(c, production.Drop, r.controller, r.victim, r.bystander)
 		}
 		endureCut(c, "the cut of the active controller from both others", "broker-isolated", cut, func() {
 			for _, pair := range slices.Concat(late, lateWithShortSession) {

@@ -122,17 +122,26 @@ func (c *Cluster) Destroy(hosts ...string) {
 	c.onEach(hosts, "find /var/lib/stele -mindepth 1 -delete")
 }
 
-// DropPackets makes a machine drop the packets of the connections that other machines open to some of its ports, until heal
-// is called. It needs nftables.
-func (c *Cluster) DropPackets(from []string, to string, ports ...string) (heal func()) {
+// A Rule is what a firewall does to a packet, in the words of nftables.
+type Rule string
+
+// Under Drop, connections hang. Reset ends the open connections and refuses new ones, much like a process that has exited.
+const (
+	Drop  Rule = "drop"
+	Reset Rule = "reject with tcp reset"
+)
+
+// Filter makes a machine apply a rule to the connections that other machines open to some of its ports, until heal is
+// called. It needs nftables.
+func (c *Cluster) Filter(rule Rule, from []string, to string, ports ...string) (heal func()) {
 	c.Helper()
 	var sources []string
 	for _, host := range from {
 		sources = append(sources, addresses[host])
 	}
 	nft := fmt.Sprintf(`nsenter --net --target "$(cat "$WORLD/machines/%s/machine.pid")" nft`, to)
-	c.quietly(fmt.Sprintf(`%s 'table ip cut { chain input { type filter hook input priority 0; ip saddr { %s } tcp dport { %s } drop; }; }'`,
-		nft, strings.Join(sources, ", "), strings.Join(ports, ", ")))
+	c.quietly(fmt.Sprintf(`%s 'table ip cut { chain input { type filter hook input priority 0; ip saddr { %s } tcp dport { %s } %s; }; }'`,
+		nft, strings.Join(sources, ", "), strings.Join(ports, ", "), rule))
 	return func() { c.quietly(nft + " delete table ip cut") }
 }
 
