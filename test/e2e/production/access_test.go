@@ -3,6 +3,7 @@
 package production
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stelelog/stele/test/harness/production"
@@ -11,6 +12,8 @@ import (
 func TestGuidesForAccessMonitoringAndSettings(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
 		addAnApplication(c) // first, because the other guides cause drift
+		openTheConsole(c)
+		lookBack(c)
 		watchAndChangeSettings(c)
 		denyAndLimitTheApplication(c) // last, because doctor reports its denied requests for a while
 		c.ExpectDrift("delete quota", "delete topic dlq.jobs", "delete topic clicks", "delete cluster setting")
@@ -21,8 +24,11 @@ const asBilling = " --command-config production/clients/billing/java.properties"
 
 func addAnApplication(c *production.Cluster) {
 	c.Declare(production.Declarations{
-		Topics: "invoices: {}", Applications: "billing: {reads: [orders], writes: [invoices]}",
+		Topics:       "invoices: {}\ntrials: {}",
+		Applications: "billing: {reads: [orders], writes: [invoices]}\ntrial: {reads: [trials], writes: [trials]}",
 	})
+	c.Sh(c.Commands("deploy.md", "Try it", "orders", "trials", "shop", "trial", "create production", "create second",
+		"use production", "use second"), "hello")
 	c.Sh("cd production\n"+c.Commands("apply.md", "Apply a file"), "matches")
 	c.Sh("stele consume orders --from earliest --count 3" + asBilling + " | stele produce invoices" + asBilling)
 	c.Sh("cd production\n"+c.Commands("apply.md", "Export a cluster, and find drift"), "matches")
@@ -46,7 +52,6 @@ func watchAndChangeSettings(c *production.Cluster) {
 		c.Commands("notifications.md", "Notice a cluster that is entirely down"))
 	c.Sh(c.Commands("clients.md", "See who uses the cluster, and who is failing"), "used the cluster")
 	c.Follow("monitor.md", "Ask the cluster")
-	c.Sh("stele doctor --since 2d && stele events --kind node --since 7d")
 	c.Follow("operate.md", "Choose durability")
 	c.Follow("operate.md", "Manage log directories", "/data/old", "/var/lib/stele")
 	c.Sh(c.Commands("operate.md", "Find a hanging transaction"), "No transaction hangs")
@@ -57,4 +62,22 @@ func watchAndChangeSettings(c *production.Cluster) {
 	c.Follow("queues.md", "Keep records that fail")
 	c.Follow("tiered-storage.md", "Set up", "orders", "clicks")
 	c.Sh("seq 10 | stele produce clicks")
+}
+
+func openTheConsole(c *production.Cluster) {
+	c.Sh(`password=$(sed -n 's/.*password="\([^"]*\)".*/\1/p' production/admin.properties)
+mechanism=$(sed -n 's/^sasl.mechanism=//p' production/admin.properties)
+browse() { curl --silent --show-error --fail --cacert production/ca.pem --cookie jar --cookie-jar jar "$@"; }
+browse --data "method=$mechanism&user=admin" --data-urlencode "secret=$password" https://node1:9644/login
+for page in topics topics/ledger clients groups transactions users acls; do
+	browse https://node1:9644/$page | grep -c 'ledger\|bank'
+done`)
+}
+
+func lookBack(c *production.Cluster) {
+	c.Sh(c.Commands("history.md", "Find out what happened"), "invoices")
+	commands := strings.Split(c.Commands("history.md", "Write a file for a bug report", "FILE", "stele-*.gz"), "\n")
+	c.Sh(commands[0])
+	c.Sh("ssh node1 'cd /run && " + commands[1] + "'")
+	c.Sh(strings.Join(commands[2:], "\n"), "invoices")
 }

@@ -108,7 +108,9 @@ func TestCutOfOneNodeFromTheActiveController(t *testing.T) {
 func TestCutOfALeaderFromItsFollowers(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
 		r := findRoles(c)
-		cut := func() func() { return c.Filter(production.Drop, []string{r.controller, r.bystander}, r.victim, brokerPort) }
+		cut := func() func() {
+			return c.Filter(production.Drop, []string{r.controller, r.bystander}, r.victim, brokerPort)
+		}
 		endureCut(c, "the cut of a leader from its followers", "link-broken", cut, nil)
 	})
 }

@@ -30,18 +30,8 @@ var otherPages = map[string]string{
 
 // notYetRun has the guides for production that no test follows on the production cluster, with what tests them instead.
 var notYetRun = map[string]string{
-	"client-metrics.md": "needs a collector and Kafka's tools",
-	"console.md":        "make browser tests it on a secured cluster",
-	"deploy.md#Try it":  "uses the example cluster.yaml; TestDeploymentGuide runs it",
-	"full-outage.md#Proceed without a replica": "test/e2e/docs runs it on nodes that do not sync their writes",
-	"history.md":                                  "has no code block to follow; a test runs two of its commands",
-	"leave-managed-kafka.md":                      "test/e2e/docs runs it from Apache Kafka to a cluster without logins",
-	"operate.md#Monitor":                          "needs Kafka's tools",
-	"operate.md#Inspect files":                    "the commands are tested on a single node",
-	"operate.md#Handle a damaged segment":         "the commands are tested on a single node",
-	"operate.md#Accept the loss of removed files": "the commands are tested on a single node",
-	"schema-registry.md":                          "make registry runs it without logins; issue 88 replaces it",
-	"streams.md":                                  "the application totals uses the classic protocol",
+	"console.md":         "has no commands; a test logs in and opens the pages, and make browser uses them in Chromium",
+	"schema-registry.md": "make registry runs it without logins; issue 88 replaces it",
 }
 
 // A name is a page, such as "backup.md", or a section with commands, such as "backup.md#Watch it".

@@ -63,6 +63,7 @@ func TestCopiesOfTheDisksArePutBack(t *testing.T) {
 		})
 		c.Await("stele doctor", "stele backup restore TOPIC --as NEW-TOPIC")
 		c.Follow("backup.md", "Resolve a conflict")
+		c.Follow("backup.md", "Delete the replaced records")
 		c.ExpectDrift("delete topic orders-saved")
 	})
 }

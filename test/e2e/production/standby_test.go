@@ -89,8 +89,11 @@ func TestFailoverInADisasterAndBack(t *testing.T) {
 		c.Follow("disaster-recovery.md", "When the primary returns",
 			`--source "$WEST"`, `--source "$WEST" --source-config`+westLinkLogin,
 			`-b "$WEST"`, atWest, `-b "$EAST"`, atEast)
-		c.Sh("stele discarded purge --yes " + atEast + " && stele discarded purge --yes " + atWest)
 		c.Await("stele mirror promote west --force --dry-run "+atEast, "back to the restore point")
+		for _, at := range []string{atEast, atWest} {
+			// The backup sets its copies of the truncated records aside only with its next upload.
+			c.Sh("stele backup create after-the-return " + at + " && stele discarded purge --yes " + at)
+		}
 		c.Follow("disaster-recovery.md", "Switch back", `-b "$EAST"`, atEast+westAsSource)
 		restartApplicationsAt(c, east)
 	})

@@ -86,7 +86,7 @@ func newCluster(t testing.TB, binary string, options Options) *Cluster {
 
 func (c *Cluster) startS3() {
 	var err error
-	c.S3, err = s3server.Start(c.Context(), c.world, operatorAddress)
+	c.S3, err = s3server.Start(c.Context(), c.world, OperatorAddress)
 	c.must(err)
 	c.Cleanup(c.S3.Stop)
 	c.must(os.Mkdir(c.BucketDir(), 0o755))

@@ -16,7 +16,8 @@ import (
 //go:embed scripts
 var scripts embed.FS
 
-const operatorAddress = "10.0.0.254"
+// OperatorAddress is where the machines reach the servers that a test starts.
+const OperatorAddress = "10.0.0.254"
 
 // addresses has the machines that a test can boot.
 var addresses = map[string]string{
@@ -45,7 +46,7 @@ mount --bind "$WORLD/hosts" /etc/hosts
 ip link set lo up
 ip link add lan address 02:00:00:00:00:fe type bridge
 ip address add %s/24 dev lan
-ip link set lan up`, binary, operatorAddress))
+ip link set lan up`, binary, OperatorAddress))
 }
 
 // writeHosts writes the file that all computers have as /etc/hosts. It keeps the inode, because the file is mounted.

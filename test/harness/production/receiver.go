@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"slices"
 	"sync"
+	"sync/atomic"
 )
 
 // message is a notification, as a webhook gets it.
@@ -22,6 +23,7 @@ type message struct {
 // receiver is the webhook and the heartbeat service of all sites.
 type receiver struct {
 	server *httptest.Server
+	pushes atomic.Int64 // of client metrics
 
 	mu         sync.Mutex
 	messages   []message      // without the test messages of `stele notify`
@@ -36,6 +38,7 @@ func startReceiver(c *Cluster) *receiver {
 		defer r.mu.Unlock()
 		r.heartbeats[request.PathValue("site")]++
 	})
+	routes.HandleFunc("/metrics/{site}", func(http.ResponseWriter, *http.Request) { r.pushes.Add(1) })
 	routes.HandleFunc("/slack/{site}", func(http.ResponseWriter, *http.Request) {}) // the webhook gets the same messages
 	routes.HandleFunc("/webhook/{site}", func(_ http.ResponseWriter, request *http.Request) {
 		body, err := io.ReadAll(request.Body)
@@ -53,7 +56,7 @@ func startReceiver(c *Cluster) *receiver {
 		defer r.mu.Unlock()
 		r.messages = append(r.messages, m)
 	})
-	listener, err := net.Listen("tcp", operatorAddress+":0")
+	listener, err := net.Listen("tcp", OperatorAddress+":0")
 	c.must(err)
 	r.server = &httptest.Server{Listener: listener, Config: &http.Server{Handler: routes}}
 	r.server.Start()
@@ -61,8 +64,8 @@ func startReceiver(c *Cluster) *receiver {
 	return r
 }
 
-// ReceiverURL returns the URL of a site's receiver of a kind: "webhook" or "heartbeat", which every site has, or
-// "slack".
+// ReceiverURL returns the URL of a site's receiver of a kind: "webhook" or "heartbeat", which every site has, "slack",
+// or "metrics" for an OpenTelemetry collector.
 func (c *Cluster) ReceiverURL(site Site, kind string) string {
 	return fmt.Sprintf("%s/%s/%s", c.receiver.server.URL, kind, site.Dir)
 }
@@ -79,3 +82,6 @@ func (c *Cluster) Heartbeats(site Site) int {
 	defer c.receiver.mu.Unlock()
 	return c.receiver.heartbeats[site.Dir]
 }
+
+// MetricsPushes returns how often the collector has got metrics of clients.
+func (c *Cluster) MetricsPushes() int64 { return c.receiver.pushes.Load() }
