@@ -96,6 +96,21 @@ func (s *Suite) AcrossUndo(undo func()) {
 	s.AwaitProgress()
 }
 
+// AcrossUndelete calls deleteAndUndelete, which takes the topic orders away for a few seconds. Only Streams may exit, and
+// is restarted as docs/how-to/undelete.md says. Every item is still expected.
+func (s *Suite) AcrossUndelete(deleteAndUndelete func()) {
+	s.t.Helper()
+	s.undeleting.Store(true)
+	s.wentBack["totals"] = true
+	s.AcrossOutage(deleteAndUndelete)
+	s.undeleting.Store(false)
+}
+
+// endedByDeletion reports whether Streams has exited because its input topic was missing, as it does on any broker.
+func (s *Suite) endedByDeletion(app application) bool {
+	return s.undeleting.Load() && strings.Contains(s.output(app), "MissingSourceTopicException")
+}
+
 func (s *Suite) stopApplication(name string) {
 	s.stop[name]()
 	delete(s.stop, name)

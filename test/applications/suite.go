@@ -88,6 +88,8 @@ type Suite struct {
 	stop     map[string]func() // by name: kills a running application, and waits for its end
 	// restoring is set while a restore may fence transactional producers.
 	restoring atomic.Bool
+	// undeleting is set while a topic may be missing.
+	undeleting atomic.Bool
 	// shopTimedOut is when the shop last gave up waiting for a restore, in Unix ms.
 	shopTimedOut atomic.Int64
 	// lost has the items that restores have rightly removed. wentBack has the applications that a restore or a
@@ -211,7 +213,7 @@ func (s *Suite) supervise(ctx context.Context, app application, dir string) {
 		if ctx.Err() != nil {
 			return
 		}
-		if !s.endedByRestore(app) {
+		if !s.endedByRestore(app) && !s.endedByDeletion(app) {
 			s.t.Errorf("the application %s ended (%v), want no fatal error:\n%s", app.name, cmd.ProcessState, s.clientLog(app))
 		}
 		time.Sleep(restartDelay)

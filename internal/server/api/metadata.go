@@ -3,6 +3,7 @@ package api
 import (
 	"math/rand/v2"
 	"slices"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -77,6 +78,7 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 	byID := slices.ContainsFunc(req.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.TopicID != [16]byte{} })
 	create := req.Version < 4 || req.AllowAutoTopicCreation
 	var missing []string // topics to auto-create
+	restorable := sync.OnceValue(func() map[string]bool { return restorableNames(image) })
 	seen := make(map[metadataKey]bool, len(req.Topics))
 	for i := range req.Topics {
 		key := metadataKey{id: req.Topics[i].TopicID}
@@ -93,9 +95,14 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 		topic := a.metadataTopic(r, image, req, &req.Topics[i])
 		if create && topic.ErrorCode == kerr.UnknownTopicOrPartition.Code &&
 			a.Config.Bool(config.AutoCreateTopicsEnable) {
-			if authorizeCreate(r, *topic.Topic) {
+			mayCreate := permitsCluster(r, security.Create) || permitsTopic(r, security.Create, *topic.Topic)
+			switch {
+			case !mayCreate && restorable()[*topic.Topic]:
+				// The topic may have been deleted by mistake. A producer keeps its records while a topic is unknown, but a
+				// denial would fail them at once, even if the topic is undeleted a second later.
+			case authorizeCreate(r, *topic.Topic):
 				missing = append(missing, *topic.Topic) // reported as unknown until creation completes
-			} else {
+			default:
 				topic.ErrorCode, topic.AuthorizedOperations = kerr.TopicAuthorizationFailed.Code, operationsUnknown
 			}
 		}
@@ -107,6 +114,17 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 	a.autoCreate(r, missing)
 	a.withdrawUnknownTopics(r, resp.Topics)
 	return resp
+}
+
+// restorableNames returns the names of the topics that can be undeleted.
+func restorableNames(image *metadata.Image) map[string]bool {
+	names := map[string]bool{}
+	for _, deleted := range image.DeletedTopics().All() {
+		if !deleted.Purged {
+			names[deleted.Name] = true
+		}
+	}
+	return names
 }
 
 type metadataKey struct {

@@ -80,3 +80,19 @@ func TestUndeleteUnderAnotherNameNeedsReadOnTheOldName(t *testing.T) {
 	rename("__cluster_metadata", kerr.InvalidTopicException)
 	rename("mine", nil)
 }
+
+func TestAProducerWithoutCreateWaitsForATopicThatCanBeUndeleted(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t)
+	id := c.deleteAs("admin", "open")
+	c.deleteAs("admin", "secret")
+	c.allow("alice", onTopic(kmsg.ACLOperationWrite), "open")
+	lookUp := func(topic string, want error) {
+		topics := []kmsg.MetadataRequestTopic{{Topic: &topic}}
+		c.expect("alice", "", &kmsg.MetadataRequest{Version: 12, AllowAutoTopicCreation: true, Topics: topics}, want)
+	}
+	lookUp("open", kerr.UnknownTopicOrPartition)
+	lookUp("secret", kerr.TopicAuthorizationFailed)
+	c.expect("admin", "", call.PurgeTopic.Request(extension.NamedTopic{Name: "open", ID: id}), nil)
+	lookUp("open", kerr.TopicAuthorizationFailed)
+}

@@ -62,7 +62,7 @@ func skipAndChangeATopic(c *production.Cluster) {
 
 func TestUndeleteAndErase(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
-		c.Suite.AcrossOutage(func() { c.Follow("undelete.md", "Undo a deletion") })
+		c.Suite.AcrossUndelete(func() { c.Follow("undelete.md", "Undo a deletion") })
 
 		c.Declare(production.Declarations{
 			Topics: "payments: {}\nclicks: {}\ncustomers: {settings: {cleanup.policy: compact}}",
