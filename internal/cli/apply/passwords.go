@@ -136,7 +136,7 @@ func (c *applyCommand) checkLogin(ctx context.Context, result *logins, user, pas
 	}
 	ctx, cancel := context.WithTimeout(ctx, admin.RequestTimeout)
 	defer cancel()
-	err := asUser.TryServer(ctx, c.Settings.Usable[0])
+	_, err := asUser.TryServer(ctx, c.Settings.Usable[0])
 	_, isGiven := c.givenPasswords[user]
 	wasJustSet := slices.ContainsFunc(c.made, func(m desired.Change) bool { return m.Kind == desired.OfUser && m.Name == user })
 	switch {

@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"syscall"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -16,9 +14,6 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/security/dialcheck"
 )
-
-// bootstrapGrace is how long the other bootstrap servers may take once one has responded.
-const bootstrapGrace = 100 * time.Millisecond
 
 // usableServers returns the bootstrap servers that a command should send requests to, or nil if there is nothing to
 // choose: the user has named only one, or none responds. It tries them on first use.
@@ -40,9 +35,9 @@ func (e *Env) usableServers(s *ClientSettings) []string {
 		switch {
 		case err == nil:
 			s.Usable = append(s.Usable, s.Bootstrap[i])
-		case errors.Is(err, syscall.ECONNREFUSED):
-			// The broker is being restarted, or has been removed since the list was written.
-			s.stopped = append(s.stopped, s.Bootstrap[i])
+		case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, admin.ErrOutdated):
+			// The broker is being restarted, is cut off, or has been removed since the list was written.
+			s.unavailable = append(s.unavailable, s.Bootstrap[i])
 		case errors.As(err, &rejected):
 			// This will not go away by itself, and nothing else would reveal it while another server works.
 			fmt.Fprintf(e.Err, "warning: using another bootstrap server: %s\n", humanize.OneLine(rejected.Error()))
@@ -51,26 +46,11 @@ func (e *Env) usableServers(s *ClientSettings) []string {
 	return s.Usable
 }
 
-// TryServers contacts all bootstrap servers at once, and returns the error of each, or nil if it has responded.
-func (s *ClientSettings) TryServers() []error {
-	ctx, cancel := context.WithTimeout(context.Background(), admin.QueryTimeout)
-	defer cancel()
-	results := make([]error, len(s.Bootstrap))
-	var all sync.WaitGroup
-	startGrace := sync.OnceFunc(func() { time.AfterFunc(bootstrapGrace, cancel) })
-	for i, addr := range s.Bootstrap {
-		all.Go(func() {
-			if results[i] = s.TryServer(ctx, addr); results[i] == nil {
-				startGrace()
-			}
-		})
-	}
-	all.Wait()
-	return results
-}
+// TryServers contacts all bootstrap servers at once, and returns the error of each, or nil if a command should use it.
+func (s *ClientSettings) TryServers() []error { return admin.TryServers(s.Bootstrap, s.TryServer) }
 
 // TryServer connects to addr, authenticates, and sends a request that needs no ACL.
-func (s *ClientSettings) TryServer(ctx context.Context, addr string) error {
+func (s *ClientSettings) TryServer(ctx context.Context, addr string) (*kmsg.MetadataResponse, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	connector := &dialcheck.Connector{
@@ -80,14 +60,12 @@ func (s *ClientSettings) TryServer(ctx context.Context, addr string) error {
 	client, err := kgo.NewClient(append(connector.Options(), kgo.SeedBrokers(addr), kgo.ClientID(s.ID),
 		admin.Software())...)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer client.Close()
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{} // none; nil would mean all
-	_, err = req.RequestWith(ctx, client.SeedBrokers()[0])
+	resp, err := admin.RequestBrokers(ctx, client.SeedBrokers()[0])
 	if err != nil && ctx.Err() != nil {
-		return context.Cause(ctx)
+		return nil, context.Cause(ctx)
 	}
-	return err
+	return resp, err
 }

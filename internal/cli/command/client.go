@@ -44,8 +44,8 @@ type ClientSettings struct {
 
 	Tried  bool     // whether usableServers has tried the bootstrap servers
 	Usable []string // its result
-	// stopped has the bootstrap servers that refused the connection while others responded.
-	stopped []string
+	// unavailable has the bootstrap servers that refused the connection, or were cut off, while others responded.
+	unavailable []string
 }
 
 // transport returns d.Dial with the redirects.
@@ -115,8 +115,8 @@ func (e *Env) ConsumerOptions(cmdFlags interface{ Changed(string) bool }) (consu
 		RequestTimeout: cmp.Or(s.timeout, 10*time.Second), Dialer: d.Dial, TLSHandshake: s.TLSHandshake,
 	}
 	if usable := e.usableServers(s); usable != nil {
-		// A consumer tries all servers until one responds, and may need the stopped ones after a rolling restart.
-		options.BootstrapServers = slices.Concat(usable, s.stopped)
+		// A consumer tries all servers until one responds, and may need the unavailable ones after a rolling restart.
+		options.BootstrapServers = slices.Concat(usable, s.unavailable)
 	}
 	for _, mechanism := range s.SASL {
 		options.SASL = append(options.SASL, consumer.AdaptSASL(mechanism))

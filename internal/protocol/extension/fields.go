@@ -99,6 +99,8 @@ var (
 	TagCurrentMetadata = declare(32000, "Metadata",
 		"Empty. In a request, it asks the broker to catch up with the active controller first. In the response, it "+
 			"shows that the broker had every change that was committed before the request.")
+	TagOutdatedMetadata = declare(32001, "Metadata response",
+		"Empty. For Stele's tools: the broker has lost the controller, and other brokers may have newer metadata.")
 	TagCall = declare(32001, "DescribeCluster",
 		"A [private call](#private-calls), or its result.")
 	TagDiskSpace = declare(21332, "DescribeLogDirs response, directory",

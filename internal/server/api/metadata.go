@@ -42,6 +42,10 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 		}
 		r.StartClock()
 	}
+	if r.SoftwareName == extension.AdminSoftware && a.Broker.Standing().InDoubt {
+		// Stele's tools are not turned away like applications, so they must learn that another broker is the better choice.
+		extension.TagOutdatedMetadata.Set(&resp.UnknownTags, []byte{})
+	}
 	image := a.image()
 	if req.Version < 12 && slices.ContainsFunc(req.Topics, func(t kmsg.MetadataRequestTopic) bool {
 		return t.Topic == nil || t.TopicID != [16]byte{}
