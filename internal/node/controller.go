@@ -191,7 +191,8 @@ func (c *controllerPart) followMembership(ctx context.Context) {
 			retry, accepted = nil, false
 		default:
 			c.readiness.NotMet(readyVoter, "has not caught up with an active controller: a majority of the voters "+
-				"must be running, and every voter must start after all or most of their addresses have changed; "+
+				"must be running, and this node must reach them, so check the firewall and the routes; "+
+				"every voter must start after all or most of their addresses have changed; "+
 				"`stele quorum list` must show this node's directory; if it shows "+
 				"another, empty this node's metadata directory and restart it")
 			if !accepted {

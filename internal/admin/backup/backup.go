@@ -76,7 +76,8 @@ func (b *Backup) Describe(now time.Time) string {
 	case b.Partitions == 0 && b.RecoveryPoint < 0 && !b.Overdue:
 		return "backup is on, but no topic is backed up"
 	case b.RecoveryPoint < 0:
-		return "the cluster is not backed up yet, because its first restore point is not complete"
+		// A broker that has restarted does not know the earlier points, although the store still has them.
+		return "the brokers know of no complete restore point yet; the store may have points from before their start"
 	}
 	point := time.UnixMilli(b.RecoveryPoint)
 	text := fmt.Sprintf("the cluster is backed up until %s ago", humanize.Duration(RecoveryPointAge(b.RecoveryPoint, now)))

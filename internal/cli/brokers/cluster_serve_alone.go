@@ -24,7 +24,8 @@ Run this command if you know that the other nodes are down. The brokers that res
 partitions and groups that they lead, until a controller is back. Most writes still fail.
 
 If the other nodes are in fact running, consumers may jump back, and deleted users can log in. The
-command therefore fails if it finds a broker that has a controller. It needs ALTER on the cluster.`,
+command therefore fails if it finds a broker that has a controller. But it cannot find a broker that
+this computer does not reach, so check the machines first. It needs ALTER on the cluster.`,
 		Example: "  stele doctor\n  stele cluster serve-alone",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -34,7 +35,9 @@ command therefore fails if it finds a broker that has a controller. It needs ALT
 					return err
 				}
 				if confirm.Previewing {
-					return e.ShowPreview("let " + admin.NameBrokers(survivors) + " act as if all other nodes were down")
+					return e.ShowPreview("let " + admin.NameBrokers(survivors) + " act as if all other nodes were down. " +
+						"Check their machines first: if those nodes still run behind a broken network, consumers may jump back, " +
+						"and deleted users can log in")
 				}
 				return e.ShowLine(map[string][]int32{"brokers": survivors},
 					"Clients can now read the partitions led by "+admin.NameBrokers(survivors)+
