@@ -61,6 +61,7 @@ var sentinels = []struct {
 	{partitionstate.ErrInconsistentTopicID, kerr.InconsistentTopicID},
 	{partitionstate.ErrOffsetOutOfRange, kerr.OffsetOutOfRange},
 
+	{producer.ErrMayHaveOvertaken, kerr.NotLeaderForPartition}, // which every producer retries
 	{producer.ErrOutOfOrderSequence, kerr.OutOfOrderSequenceNumber},
 	{producer.ErrInvalidProducerEpoch, kerr.InvalidProducerEpoch},
 	{producer.ErrInvalidTxnState, kerr.InvalidTxnState},

@@ -70,8 +70,8 @@ func (x *tester) expireAProducer() {
 	x.log.producers.table.Expire(math.MaxInt64, 0)
 }
 
-// A producer without state must start at sequence 0 (KAFKA-15591), unless the log may have lost its state.
-func TestAnUnknownProducerMayContinueItsSequenceOnlyIfStateMayBeLost(t *testing.T) {
+// A producer without state must retry a first sequence above 0 (KAFKA-15591), unless the log may have lost its state.
+func TestAnUnknownProducerContinuesWithoutARetryOnlyIfStateMayBeLost(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		history  func(*tester)
@@ -96,10 +96,26 @@ func TestAnUnknownProducerMayContinueItsSequenceOnlyIfStateMayBeLost(t *testing.
 		_, err := x.try(idempotent(1, 0, 5, 1, false), 0, AppendOptions{})
 		if c.accepted && err != nil {
 			t.Errorf("after %s: %v; want sequence 5 to be accepted", name, err)
-		} else if !c.accepted && !errors.Is(err, producer.ErrOutOfOrderSequence) {
-			t.Errorf("after %s: %v; want sequence 5 to be out of order", name, err)
+		} else if !c.accepted && !errors.Is(err, producer.ErrMayHaveOvertaken) {
+			t.Errorf("after %s: %v; want sequence 5 to need a retry", name, err)
 		}
 	}
+}
+
+func TestAPartitionAwaitsTheRetriesOfAtMost100UnknownProducers(t *testing.T) {
+	t.Parallel()
+	x := newTester(t, Config{}).open()
+	expectRetry := func(id int64) {
+		if _, err := x.try(idempotent(id, 0, 5, 1, false), 0, AppendOptions{}); !errors.Is(err, producer.ErrMayHaveOvertaken) {
+			t.Fatalf("want producer %d to be asked for a retry, got the error %v", id, err)
+		}
+	}
+	for id := range int64(100) {
+		expectRetry(id)
+	}
+	x.append(idempotent(100, 0, 5, 1, false))
+	x.append(idempotent(0, 0, 5, 1, false)) // this retry makes room
+	expectRetry(101)
 }
 
 // Sequence numbers wrap from math.MaxInt32 to 0.

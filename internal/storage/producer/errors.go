@@ -13,6 +13,9 @@ var (
 	ErrCoordinatorFenced    = errors.New("transaction coordinator fenced")
 )
 
+// ErrMayHaveOvertaken asks a producer to retry, beginning with its earliest unacknowledged batch (KAFKA-15591).
+var ErrMayHaveOvertaken = errors.New("the producer's first batch in this partition does not have sequence 0; retry in order")
+
 // OutOfOrderSequenceError is Kafka's OUT_OF_ORDER_SEQUENCE_NUMBER.
 type OutOfOrderSequenceError struct {
 	ProducerID    int64

@@ -75,7 +75,18 @@ type Table struct {
 	// Complete is set while the table is known to have every producer that ever wrote to the partition. It is not
 	// stored, so a table that is loaded or rebuilt does not have it.
 	Complete bool
+	// awaitedRetries has, by producer ID, the earliest batch that got ErrMayHaveOvertaken.
+	awaitedRetries map[int64]batchStart
 }
+
+// batchStart identifies a batch among those of its producer.
+type batchStart struct {
+	epoch    int16
+	sequence int32
+}
+
+// maxAwaitedRetries bounds Table.awaitedRetries to a few kilobytes.
+const maxAwaitedRetries = 100
 
 // FirstOpen returns the first offset of the earliest transaction that has no marker yet.
 func (p *Table) FirstOpen() (int64, bool) {
@@ -163,13 +174,10 @@ func (p *Table) Check(b record.Batch, o CheckOptions) (duplicate *BatchMetadata,
 		return nil, &OutOfOrderSequenceError{b.ProducerID(), e, o.MaxFirstSequence, first, last}
 	}
 	if st == nil {
-		// An unknown producer may continue a sequence whose state has expired. If no state was ever removed, its first
-		// batch is still to come, and would be rejected for good once this one is stored (KAFKA-15591).
-		mustStartAtZero := p.Complete || o.TxnV2
-		if first != 0 && mustStartAtZero {
+		if first != 0 && o.TxnV2 {
 			return nil, &OutOfOrderSequenceError{b.ProducerID(), e, 0, first, last}
 		}
-		return nil, nil
+		return nil, p.checkUnknownProducer(b.ProducerID(), batchStart{e, first})
 	}
 	if err := st.checkSequence(e, first, last); err != nil {
 		return nil, err
@@ -178,6 +186,41 @@ func (p *Table) Check(b record.Batch, o CheckOptions) (duplicate *BatchMetadata,
 		return nil, &InvalidTxnStateError{b.ProducerID(), "batch is not transactional inside a transaction"}
 	}
 	return nil, nil
+}
+
+// checkUnknownProducer decides whether a batch may be the first of its producer. On a partition that has never lost any state,
+// a first sequence of 5 has one of two causes:
+//
+//   - The batch 0-4 was rejected while the partition was being created. If 5 were stored, every retry of 0-4 would be out of
+//     order, and those records would be lost (KAFKA-15591).
+//   - The batch 0-4 went to a deleted topic of the same name. OUT_OF_ORDER_SEQUENCE_NUMBER would stop most clients.
+//
+// A retriable error tells the two apart, because a producer retries its earliest unacknowledged batch first: 0 or 5.
+func (p *Table) checkUnknownProducer(id int64, batch batchStart) error {
+	if batch.sequence == 0 {
+		return nil
+	}
+	awaited, isAwaited := p.awaitedRetries[id]
+	if isAwaited && batch == awaited {
+		return nil
+	}
+	if isAwaited && batch.epoch == awaited.epoch && batch.sequence > awaited.sequence {
+		// This batch was in flight behind the rejected batch, and must not overtake that retry.
+		return ErrMayHaveOvertaken
+	}
+	if !p.Complete {
+		// The producer may continue a sequence whose state has expired.
+		return nil
+	}
+	if !isAwaited && len(p.awaitedRetries) >= maxAwaitedRetries {
+		// The retry could not be recognized, so the batch is accepted, as in Kafka.
+		return nil
+	}
+	if p.awaitedRetries == nil {
+		p.awaitedRetries = map[int64]batchStart{}
+	}
+	p.awaitedRetries[id] = batch
+	return ErrMayHaveOvertaken
 }
 
 func (p *State) checkSequence(e int16, first, last int32) error {
@@ -217,6 +260,7 @@ func (p *Table) state(id int64, e int16) *State {
 		}
 		st = &State{ID: id, Epoch: e, CoordinatorEpoch: -1, TxnFirstOffset: -1, LastTimestamp: record.NoTimestamp}
 		p.ByID[id] = st
+		delete(p.awaitedRetries, id)
 	}
 	return st
 }

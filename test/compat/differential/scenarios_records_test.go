@@ -292,7 +292,7 @@ func idempotencePlay(l *lane) {
 	send(topic, id, 1, 1, 1)  // next sequence
 	send(topic, id, 1, -1, 1) // no sequence
 	send(topic, id, -1, 0, 1) // no epoch
-	// Unknown producers start at 0. On a new partition, Kafka 4.4 accepts any sequence and Stele does not (KAFKA-15591).
+	// Unknown producers start at 0. On a new partition, Kafka 4.4 accepts any sequence and Stele asks for a retry (KAFKA-15591).
 	send(other, id, 1, 0, 8)
 	send(other, id, 1, 8, 1)
 	send(other, 700000+int64(l.rng.IntN(1000)), 0, 0, 1)

@@ -86,10 +86,22 @@ func TestABatchThatOvertakesTheFirstIsRejectedOnANewPartition(t *testing.T) {
 	// The first producer finds the partition empty, and the second finds only the records of the first.
 	for _, base := range []int64{0, 2} {
 		id := c.producerID()
-		c.wantAppend(tp, idempotent(id, 0, 1, 1), 45, -1)
+		c.wantAppend(tp, idempotent(id, 0, 1, 1), kerr.NotLeaderForPartition.Code, -1)
 		c.wantAppend(tp, idempotent(id, 0, 0, 1), 0, base)
 		c.wantAppend(tp, idempotent(id, 0, 1, 1), 0, base+1)
 	}
+}
+
+// The producer has written the sequences 0 to 4 to a deleted topic of the same name, and has two batches in flight.
+func TestAProducerContinuesItsSequenceOnANewPartitionAfterOneRetry(t *testing.T) {
+	t.Parallel()
+	c := shared(t).dial(t)
+	tp, id := c.topic(1), c.producerID()
+	for _, sequence := range []int32{6, 5, 6} {
+		c.wantAppend(tp, idempotent(id, 0, sequence, 1), kerr.NotLeaderForPartition.Code, -1)
+	}
+	c.wantAppend(tp, idempotent(id, 0, 5, 1), 0, 0)
+	c.wantAppend(tp, idempotent(id, 0, 6, 1), 0, 1)
 }
 
 // A batch rejected for its CRC, acks or partition does not advance the

@@ -367,7 +367,8 @@ func (w *world) append(p *part, b record.Batch, e entry, n int, o log.AppendOpti
 		}
 		l.SetHighWatermark(p.end)
 	case l.Err() == nil:
-		if errors.Is(err, producer.ErrOutOfOrderSequence) && (p.compacts() || !p.hasDataOf(e.pid, l)) {
+		isSequenceRejected := errors.Is(err, producer.ErrOutOfOrderSequence) || errors.Is(err, producer.ErrMayHaveOvertaken)
+		if isSequenceRejected && (p.compacts() || !p.hasDataOf(e.pid, l)) {
 			// As in Kafka, the sequence resets when only the producer's marker remains in the log.
 			p.entries, p.nextSeq[e.pid] = p.entries[:len(p.entries)-1], 0
 			return nil
