@@ -8,15 +8,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/server/fetchsession"
-	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -184,8 +181,6 @@ func (a *brokerAPI) admitFetch(
 			rejected[i] = kerr.UnknownTopicID
 		case req.ReplicaID < 0 && !isRepair(r, req) && !authorizeConsume(r, name):
 			rejected[i] = kerr.TopicAuthorizationFailed
-		case req.Version < zstdFetch && req.ReplicaID < 0 && a.usesZstd(image, name):
-			rejected[i] = kerr.UnsupportedCompressionType
 		default:
 			if _, ok := image.Partition(name, t.Partition); !ok {
 				rejected[i] = kerr.UnknownTopicOrPartition
@@ -206,16 +201,6 @@ func (a *brokerAPI) admitFetch(
 // emptyBatchFetch is the first Fetch version whose consumers get every batch without records. KafkaJS and kafka-go, which fail
 // on some such batches, use earlier versions. A mirror needs every batch, and uses a later version.
 const emptyBatchFetch = 12
-
-// zstdFetch is the first Fetch version that supports zstd (KIP-110).
-const zstdFetch = 10
-
-// usesZstd reports whether the topic has compression.type=zstd. Batches that producers compressed with zstd in other
-// topics are not detected.
-func (a *brokerAPI) usesZstd(image *metadata.Image, topic string) bool {
-	stored := image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic})
-	return lifecycle.Layers(image, a.Config, a.ID).Topic(stored).String(config.TopicCompressionType) == "zstd"
-}
 
 // fetchResponse builds the response, grouping consecutive partitions of the same topic.
 func (a *brokerAPI) fetchResponse(

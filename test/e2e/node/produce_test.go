@@ -459,13 +459,12 @@ func TestSnappyIsAcceptedInBothFramings(t *testing.T) {
 	}
 }
 
-// Zstd requires Produce v7, and a topic with compression.type=zstd requires Fetch v10.
-// With compression.type=producer, zstd batches are returned to every Fetch version.
-func TestZstdNeedsNewVersions(t *testing.T) {
+// Some clients decompress zstd although they send a Fetch from before KIP-110.
+func TestZstdNeedsProduceV7ButNoFetchVersion(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	packed := withBody(exampleA(), 4, zstdOf(exampleA()[record.HeaderSize:]))
-	for kind, refusesOld := range map[string]bool{"zstd": true, "producer": false, "gzip": false} {
+	for _, kind := range []string{"zstd", "producer", "gzip"} {
 		tp := c.topic(1, "compression.type="+kind)
 		for version := int16(3); version <= 6; version++ {
 			c.rejected(version, tp, bytes.Clone(packed), 76)
@@ -475,12 +474,7 @@ func TestZstdNeedsNewVersions(t *testing.T) {
 		}
 		for version := int16(4); version <= 18; version++ {
 			p := c.fetch(version, at(tp, 0))
-			switch {
-			case refusesOld && version < 10:
-				if p.ErrorCode != 76 || len(p.RecordBatches) != 0 || p.HighWatermark != -1 {
-					t.Errorf("%s, Fetch %d: %+v, want error 76", kind, version, p)
-				}
-			case p.ErrorCode != 0 || len(recordsOf(t, p.RecordBatches)) != 2:
+			if p.ErrorCode != 0 || len(recordsOf(t, p.RecordBatches)) != 2 {
 				t.Errorf("%s, Fetch %d: %+v", kind, version, p)
 			}
 		}
