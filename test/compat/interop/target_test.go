@@ -72,7 +72,7 @@ func newStele(t *testing.T, settings []string) *stele {
 	t.Helper()
 	server := harness.NewServer(t, filepath.Join(t.TempDir(), "stele"))
 	server.Settings = settings
-	server.LogFile = filepath.Join(scratch, "stele-of-"+t.Name()+".log") // outlives a test that failed
+	server.LogFile = filepath.Join(scratch, "stele-of-"+fileName(t)+".log") // outlives a test that failed
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("the end of %s:\n%s", server.LogFile, server.LogTail(60))
@@ -86,7 +86,7 @@ func newSteleCluster(t *testing.T, settings ...string) (nodes []*stele) {
 	t.Helper()
 	cluster := harness.NewCluster(t, harness.ClusterOptions{Brokers: 3, Settings: settings, HTTP: true})
 	for _, server := range cluster.Brokers {
-		server.LogFile = filepath.Join(scratch, fmt.Sprintf("stele-%d-of-%s.log", server.ID, t.Name()))
+		server.LogFile = filepath.Join(scratch, fmt.Sprintf("stele-%d-of-%s.log", server.ID, fileName(t)))
 		nodes = append(nodes, &stele{server})
 	}
 	return nodes
@@ -133,3 +133,6 @@ func tail(text string, lines int) string {
 	all := strings.Split(strings.TrimRight(text, "\n"), "\n")
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
+
+// fileName returns the name of a test or subtest without slashes.
+func fileName(t *testing.T) string { return strings.ReplaceAll(t.Name(), "/", "-") }
