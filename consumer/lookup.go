@@ -27,6 +27,7 @@ type lookup struct {
 	start, end           Offset
 	startEpoch, endEpoch Epoch
 	cannotValidate       bool      // the broker lacks OffsetForLeaderEpoch
+	endFailures          int       // how often the leader has reported the start, but not the end
 	waited               bool      // CauseNoRecordYet was reported
 	since                time.Time // target of a by-duration reset; fixed, so that no record ages out between retries
 
@@ -107,6 +108,25 @@ func (m *machine) continueLookup(now time.Time, eff *effects) {
 	default:
 		m.keepValidPosition(now, eff)
 	}
+}
+
+// maxEndFailures is more than a change of the leader causes.
+const maxEndFailures = 3
+
+// onLookupFailure handles a retriable error of a lookup's request.
+func (m *machine) onLookupFailure(now time.Time, eff *effects) {
+	l := m.lookup
+	if l.step == stepEnd {
+		l.endFailures++
+	}
+	// The sole survivor of a Stele cluster serves its records, but cannot say where the log ends. A consumer that begins at
+	// the start needs the end only for its event.
+	beginsAtStart := !m.hasPosition && l.policy.kind == resetEarliest
+	if beginsAtStart && l.step == stepEnd && l.endFailures >= maxEndFailures {
+		m.reset(Position{toWire(l.start), l.startEpoch}, now, eff)
+		return
+	}
+	l.restart()
 }
 
 // keepValidPosition keeps a position that the leader rejected although it is valid, as happens while the high watermark

@@ -341,7 +341,7 @@ func (m *machine) onResponse(response offsetResponse, now time.Time) (eff effect
 	case response.retriable():
 		eff = m.retry(response.code, response.err, now)
 		if m.lookup != nil {
-			m.lookup.restart()
+			m.onLookupFailure(now, &eff)
 		}
 	case response.code != codeNone:
 		m.backoff(now)

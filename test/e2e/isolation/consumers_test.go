@@ -104,3 +104,28 @@ func TestAConsumerWithANewerEpochDoesNotWaitForABrokerThatIsDown(t *testing.T) {
 		}
 	})
 }
+
+func TestAConsumerReadsFromTheStartAtASoleSurvivor(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		partition := c.ledBy(c.victim, "orders")
+		c.Kill(c.controller)
+		c.Kill(c.bystander)
+		time.Sleep(time.Minute)
+
+		reader, err := consumer.New(consumer.Options{
+			BootstrapServers: c.Bootstrap(), Dialer: c.Network.Attach(0).Dial, Reset: consumer.ResetEarliest,
+			Logger: slog.New(slog.DiscardHandler),
+		})
+		c.Must(err)
+		defer reader.Close(t.Context())
+		c.Must(reader.Assign(consumer.TopicPartition{Topic: "orders", Partition: partition}))
+		ctx, cancel := context.WithTimeout(t.Context(), maxPause)
+		defer cancel()
+		for r, err := range reader.Records(ctx) {
+			if err == nil && r.Offset == records-1 {
+				return
+			}
+		}
+		t.Errorf("want all %d records within %v, although the survivor cannot confirm the end of the log", records, maxPause)
+	})
+}
