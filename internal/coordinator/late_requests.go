@@ -33,8 +33,8 @@ type sender struct {
 // arrival says who has sent a request on which connection.
 type arrival struct {
 	sender sender
-	// connection is 0 for a request that needs no check.
-	connection uint64
+	// connection is zero for a request that needs no check.
+	connection timeline.Connection
 	// changesTransaction is set if the request would do harm in a later transaction that began at another coordinator.
 	changesTransaction bool
 	// parked is as in callAndPark.
@@ -59,13 +59,13 @@ func (n *newestConnections) admit(a arrival) bool {
 	key := maphash.Comparable(senderSeed, a.sender)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if a.connection < max(n.current[key], n.previous[key]) {
+	if a.connection.ID < max(n.current[key], n.previous[key]) {
 		return false
 	}
 	if n.current == nil || len(n.current) >= sendersPerGeneration {
 		n.current, n.previous = map[uint64]uint64{}, n.current
 	}
-	n.current[key] = a.connection
+	n.current[key] = a.connection.ID
 	return true
 }
 
@@ -84,12 +84,14 @@ func callInOrder[T timeline.Response, S machine[R], R any](
 		return none, err
 	}
 	// The sender may have given up this connection, and have gone on at another broker that was the coordinator meanwhile.
-	mayHaveMissedRequests := one.epoch > 0 && from.connection <= one.lastConnectionBefore
+	mayHaveMissedRequests := one.epoch > 0 && from.connection.ID <= one.lastConnectionBefore
 	// Normally, a client has sent a request here only if this broker has been the coordinator before. A torn transaction is so
 	// harmful that its requests do not rely on that.
-	mustReconnect := mayHaveMissedRequests && (one.hasReturned || from.changesTransaction)
+	isSuspect := mayHaveMissedRequests && (one.hasReturned || from.changesTransaction)
+	// A client that does not retry would fail after every move of its coordinator, so a mere suspicion does not reject it.
+	mustReconnect := isSuspect && !from.connection.MayNotRetry
 	return callShard[T](ctx, h, one, from.parked, func(s S, now time.Time, to timeline.ReplyTo) (fx timeline.Effects[R]) {
-		isLate := from.connection != 0 && (mustReconnect || !h.connections.admit(from))
+		isLate := from.connection.ID != 0 && (mustReconnect || !h.connections.admit(from))
 		if isLate {
 			fx.Reply(to, lateReply{})
 			return fx

@@ -118,8 +118,8 @@ type RequestContext struct {
 	IsAdminTool bool
 	// Owner is the principal or host whose share of Config.Memory the request uses.
 	Owner fair.Owner
-	// Connection is set for a commit and a JoinGroup. A connection that is accepted later has a higher number.
-	Connection uint64
+	// Connection is set for a commit and a JoinGroup.
+	Connection timeline.Connection
 	// MayDescribe reports whether the client may describe a topic; nil allows all. It must be safe for concurrent use.
 	MayDescribe func(topic string) bool
 }

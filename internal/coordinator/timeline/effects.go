@@ -17,6 +17,14 @@ var (
 // A ReplyTo is an opaque handle of a request that awaits its response. A shard replies to each handle exactly once.
 type ReplyTo uint64
 
+// A Connection describes where a client's request has arrived. It is zero for a request of a broker.
+type Connection struct {
+	// ID is higher for a connection that was accepted later.
+	ID uint64
+	// MayNotRetry is set if the client may fail, instead of sending the request again, when the connection is closed.
+	MayNotRetry bool
+}
+
 // A Reply is a response addressed to one request.
 type Reply struct {
 	To       ReplyTo

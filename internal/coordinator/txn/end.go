@@ -14,7 +14,7 @@ type EndRequest struct {
 	Commit        bool
 	Version       int16 // the client's protocol: Version0 or Version2
 	Client        Client
-	Connection    uint64 // a connection that is accepted later has a higher number
+	Connection    timeline.Connection
 }
 
 // An EndReply is the result of EndTxn. For Version2 it has the producer id and epoch of the next transaction.

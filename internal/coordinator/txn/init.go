@@ -13,7 +13,7 @@ type InitRequest struct {
 	ProducerID    int64 // the producer's current id (KIP-360), or -1
 	ProducerEpoch int16
 	Client        Client
-	Connection    uint64 // a connection that is accepted later has a higher number
+	Connection    timeline.Connection
 }
 
 // An InitReply is the result of InitProducerID. On error the id and the epoch are -1.

@@ -16,7 +16,7 @@ type AddRequest struct {
 	Partitions    []kafka.TopicPartition
 	VerifyOnly    bool
 	Client        Client // zero if sent by a broker
-	Connection    uint64 // a connection that is accepted later has a higher number; 0 if sent by a broker
+	Connection    timeline.Connection
 	// During a handover of any of the partitions, Draining forbids a new transaction, and Stopped also a new partition in
 	// an open transaction: its marker would be appended after the other cluster has taken over.
 	Draining, Stopped bool

@@ -59,10 +59,10 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 func committerOf(r *network.Request, memberID string) group.RequestContext {
 	if memberID != "" {
 		// The coordinator knows its members, so their frequent commits need not pay for formatting the names.
-		return group.RequestContext{Owner: r.Owner(), Connection: r.ConnID}
+		return group.RequestContext{Owner: r.Owner(), Connection: connectionOf(r)}
 	}
 	client := clientOf(r)
-	client.Principal, client.Connection = r.Principal.String(), r.ConnID
+	client.Principal, client.Connection = r.Principal.String(), connectionOf(r)
 	client.IsAdminTool = r.SoftwareName == extension.AdminSoftware
 	return client
 }

@@ -116,7 +116,7 @@ func (a *brokerAPI) joinGroup(r *network.Request, req *kmsg.JoinGroupRequest) *k
 	version, memberID := req.Version, req.MemberID // the rest of the request is not kept while it waits
 	if authorizeGroup(r, security.Read, req.Group) {
 		client := clientOf(r)
-		client.Connection = r.ConnID
+		client.Connection = connectionOf(r)
 		reply, err = a.Groups.JoinGroup(r.Context(), client, req, r.ReleaseRequest)
 		closeIfLate(r, err)
 	}

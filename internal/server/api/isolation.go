@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -176,6 +177,14 @@ func (b *barrier) await(r *network.Request) {
 		}
 	}
 	r.StartClock()
+}
+
+// connectionOf returns what a coordinator needs to recognize a late request.
+func connectionOf(r *network.Request) timeline.Connection {
+	// Libraries that still use the protocol of Kafka 2.3, such as KafkaJS, do not retry all requests to a coordinator. They
+	// have neither a software name (KIP-511) nor flexible versions (KIP-482).
+	usesOldProtocol := r.SoftwareName == "" && !r.Msg.IsFlexible()
+	return timeline.Connection{ID: r.ConnID, MayNotRetry: usesOldProtocol}
 }
 
 // closeIfLate closes the connection of a request that its client has given up; see coordinator.ErrLateRequest. If the client

@@ -77,7 +77,7 @@ func (a *brokerAPI) initTransactional(
 	defer cancel()
 	reply, err := a.Txns.InitProducerID(ctx, txn.InitRequest{
 		ID: *req.TransactionalID, TimeoutMs: req.TransactionTimeoutMillis, ProducerID: req.ProducerID,
-		ProducerEpoch: req.ProducerEpoch, Client: txnClient(r), Connection: r.ConnID,
+		ProducerEpoch: req.ProducerEpoch, Client: txnClient(r), Connection: connectionOf(r),
 	})
 	closeIfLate(r, err)
 	if err == nil {
@@ -141,7 +141,7 @@ func (a *brokerAPI) addPartitionsToTxn(
 	}
 	add := txn.AddRequest{
 		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0,
-		Client: txnClient(r), Connection: r.ConnID,
+		Client: txnClient(r), Connection: connectionOf(r),
 	}
 	resp.Topics = a.addToTransaction(r, req.Version, add, req.Topics)
 	return resp
@@ -241,7 +241,7 @@ func (a *brokerAPI) addOffsetsToTxn(
 	reply, err := a.Txns.AddPartitions(r.Context(), txn.AddRequest{
 		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0,
 		Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic, Partition: partition}}, Client: txnClient(r),
-		Connection: r.ConnID,
+		Connection: connectionOf(r),
 	})
 	closeIfLate(r, err)
 	if err == nil {
@@ -267,7 +267,7 @@ func (a *brokerAPI) endTxn(r *network.Request, req *kmsg.EndTxnRequest) *kmsg.En
 	defer cancel()
 	reply, err := a.Txns.EndTxn(ctx, txn.EndRequest{
 		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Commit: req.Commit,
-		Version: version, Client: txnClient(r), Connection: r.ConnID,
+		Version: version, Client: txnClient(r), Connection: connectionOf(r),
 	})
 	closeIfLate(r, err)
 	if err == nil {
