@@ -123,15 +123,18 @@ func TestCutBetweenTwoNodes(t *testing.T) {
 	})
 }
 
-// Neither Java nor librdkafka sends a failed request to leave again. So if the coordinator is already cut off, the next
-// coordinator cannot tell that member from one that still consumes, and the session timeout sets the bound.
+// Java and librdkafka repeat their last commit until they find the next coordinator, but not their request to leave. If that
+// request is lost, the next coordinator cannot tell the member from one that still consumes, and the session timeout sets the bound.
 func TestCutOfTheActiveControllerWhileMembersLeaveItsGroups(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
 		c.Declare(production.Declarations{Applications: applications.PairsDeclaration})
 		r := findRoles(c)
 		const classic, consumer = "group.protocol=classic", "group.protocol=consumer"
-		pairs := c.Suite.StartPairs(r.controller, classic, consumer, classic, consumer, classic+" session.timeout.ms=10000")
-		early, late, lateWithShortSession := slices.Concat(pairs[:2]...), slices.Concat(pairs[2:4]...), pairs[4]
+		const noCommit, shortSession = " enable.auto.commit=false", " session.timeout.ms=10000"
+		pairs := c.Suite.StartPairs(r.controller, classic, consumer, classic, consumer,
+			classic+noCommit, consumer+noCommit, classic+noCommit+shortSession)
+		early, late := slices.Concat(pairs[:2]...), slices.Concat(pairs[2:4]...)
+		lateWithoutCommit, lateWithShortSession := slices.Concat(pairs[4:6]...), pairs[6]
 		cut := func() func() {
 			for _, pair := range early {
 				pair.Leave()
@@ -142,12 +145,13 @@ func TestCutOfTheActiveControllerWhileMembersLeaveItsGroups(t *testing.T) {
 			return separate(c, production.Drop, r.controller, r.victim, r.bystander)
 		}
 		endureCut(c, "the cut of the active controller from both others", "broker-isolated", cut, func() {
-			for _, pair := range slices.Concat(late, lateWithShortSession) {
+			for _, pair := range slices.Concat(late, lateWithoutCommit, lateWithShortSession) {
 				pair.Leave()
 			}
 		})
 		expectTakeover(c, "just before the cut", early, 0)
-		expectTakeover(c, "just after the cut", late, 45*time.Second)
+		expectTakeover(c, "just after the cut", late, 0)
+		expectTakeover(c, "just after the cut", lateWithoutCommit, 45*time.Second)
 		expectTakeover(c, "just after the cut", lateWithShortSession, 10*time.Second)
 	})
 }
