@@ -79,5 +79,5 @@ func lookBack(c *production.Cluster) {
 	commands := strings.Split(c.Commands("history.md", "Write a file for a bug report", "FILE", "stele-*.gz"), "\n")
 	c.Sh(commands[0])
 	c.Sh("ssh node1 'cd /run && " + commands[1] + "'")
-	c.Sh(strings.Join(commands[2:], "\n"), "invoices")
+	c.Sh(strings.Join(commands[2:], "\n"), "user=billing")
 }
