@@ -16,12 +16,12 @@ func TestStatsAndClients(t *testing.T) {
 	r := newRig(t, Version2)
 	client := func(id string) string { return r.s.Describe(id).Client.ID }
 	for _, id := range []string{"a", "b", "c"} {
-		r.apply(r.s.InitProducerID(r.now, 0, InitRequest{id, 60000, NoProducerID, NoEpoch, Client{ID: "init"}, 0}))
+		r.apply(r.s.InitProducerID(r.now, 0, InitRequest{id, 60000, NoProducerID, NoEpoch, Client{ID: "init"}, timeline.Connection{}}))
 	}
 	r.add("a", 4000, 0, Version2, "t0", "t1")
 	r.want("client after a broker's request", client("a"), "init")
 	r.request(AddRequest{ID: "b", ProducerID: 5000, Client: Client{ID: "add"}}, []string{"t0"})
-	r.apply(r.s.EndTxn(r.now, 0, EndRequest{"a", 4000, 0, true, Version2, Client{ID: "end"}, 0}))
+	r.apply(r.s.EndTxn(r.now, 0, EndRequest{"a", 4000, 0, true, Version2, Client{ID: "end"}, timeline.Connection{}}))
 	r.want("clients", client("a")+" "+client("b"), "end add")
 	r.s.MarkersWritten(r.now, r.markers[0], []kafka.TopicPartition{tp("t1")})
 	r.want("partitions without a marker", fmt.Sprint(len(r.s.Describe("a").Partitions)), "1")

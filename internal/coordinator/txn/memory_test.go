@@ -25,7 +25,7 @@ func newBoundedRig(t *testing.T) *rig {
 func (r *rig) initAs(owner fair.Owner, id string) *InitReply {
 	client := Client{ID: "producer-" + id, Host: "/10.0.0.1", Owner: owner}
 	return reply[*InitReply](r, func(to timeline.ReplyTo) Effects {
-		return r.s.InitProducerID(r.now, to, InitRequest{id, 60_000, NoProducerID, NoEpoch, client, 0})
+		return r.s.InitProducerID(r.now, to, InitRequest{id, 60_000, NoProducerID, NoEpoch, client, timeline.Connection{}})
 	})
 }
 

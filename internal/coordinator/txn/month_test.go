@@ -100,7 +100,7 @@ func (m *month) tick(s *monthShard) {
 // transact starts a producer and commits one transaction.
 func (m *month) transact(id string, client Client) error {
 	s := m.shards[int(javahash.Abs(id))%len(m.shards)]
-	p := m.apply(s, s.InitProducerID(m.now, 1, InitRequest{id, 60_000, NoProducerID, NoEpoch, client, 0})).(*InitReply)
+	p := m.apply(s, s.InitProducerID(m.now, 1, InitRequest{id, 60_000, NoProducerID, NoEpoch, client, timeline.Connection{}})).(*InitReply)
 	if p.Err != nil {
 		return p.Err
 	}
@@ -111,7 +111,7 @@ func (m *month) transact(id string, client Client) error {
 	if err := m.apply(s, s.AddPartitions(m.now, 1, add)).(*AddReply).Err; err != nil {
 		return err
 	}
-	end := EndRequest{id, p.ProducerID, p.ProducerEpoch, true, Version2, client, 0}
+	end := EndRequest{id, p.ProducerID, p.ProducerEpoch, true, Version2, client, timeline.Connection{}}
 	defer m.tick(s)
 	return m.apply(s, s.EndTxn(m.now, 1, end)).(*EndReply).Err
 }
