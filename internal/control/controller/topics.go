@@ -110,7 +110,13 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]ext
 	if identity := restored[t.Topic]; identity.FirstPartition > 0 {
 		return o.continueTopic(t, identity)
 	}
-	if err := o.checkName(t.Topic); err != nil {
+	identity, isRestored := restored[t.Topic]
+	checkName := o.checkName
+	if isRestored {
+		// The source can have both a.b and a_b, and a restore may need several requests.
+		checkName = o.checkValidAndUnused
+	}
+	if err := checkName(t.Topic); err != nil {
 		return CreatedTopic{}, err
 	}
 	if err := o.checkNotReserved(t.Topic); err != nil {
@@ -128,14 +134,12 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]ext
 		return CreatedTopic{}, err
 	}
 	// A restored topic keeps its ID, under which its remote log is stored. A new one starts at leader epoch 0.
-	identity, isRestored := restored[t.Topic]
 	if !isRestored {
 		identity.ID = o.c.newTopicID()
 	} else if err := o.checkIdentity(identity); err != nil {
 		return CreatedTopic{}, err
 	}
 	id := identity.ID
-	o.noteMetricName(t.Topic)
 	o.add(&metadata.TopicRecord{Name: t.Topic, TopicID: id, Unknown: metadata.OwnerTags(o.owner)})
 	o.add(recs...)
 	o.add(restoreSourceRecords(t.Topic, identity)...)
@@ -186,13 +190,21 @@ func (o *op) newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]strin
 	return overrides, recs, nil
 }
 
-// checkName verifies that a new topic may have this name.
-func (o *op) checkName(name string) *Error {
+// checkValidAndUnused verifies that a name is well-formed, and that no topic has exactly this name.
+func (o *op) checkValidAndUnused(name string) *Error {
 	if wrong := kafka.ValidTopicName(name); wrong != "" {
 		return errorf(ErrInvalidTopic, "%s", wrong)
 	}
 	if _, exists := o.img.Topic(name); exists {
 		return errorf(ErrTopicAlreadyExists, "Topic '%s' already exists.", name)
+	}
+	return nil
+}
+
+// checkName verifies that a new topic may have this name.
+func (o *op) checkName(name string) *Error {
+	if err := o.checkValidAndUnused(name); err != nil {
+		return err
 	}
 	if !strings.ContainsAny(name, "._") {
 		// The name cannot collide with another in metric names.
@@ -201,22 +213,18 @@ func (o *op) checkName(name string) *Error {
 	// Metric names replace "." with "_", so topic names that differ only in those characters collide.
 	if o.metricNames == nil {
 		// Build the table once per request: a scan of all topics for each new one would take quadratic time.
+		// As in Kafka, the topics of this request are left out: an application may create a.b and a_b together.
 		o.metricNames = map[string]string{}
 		for other := range o.img.Topics().All() {
-			o.noteMetricName(other)
+			if strings.ContainsAny(other, "._") {
+				o.metricNames[strings.ReplaceAll(other, ".", "_")] = other
+			}
 		}
 	}
 	if other, taken := o.metricNames[strings.ReplaceAll(name, ".", "_")]; taken {
 		return errorf(ErrInvalidTopic, "Topic '%s' collides with existing topic: %s", name, other)
 	}
 	return nil
-}
-
-// noteMetricName makes checkName aware of a topic.
-func (o *op) noteMetricName(topic string) {
-	if strings.ContainsAny(topic, "._") {
-		o.metricNames[strings.ReplaceAll(topic, ".", "_")] = topic
-	}
 }
 
 // planPartitions decides the replicas of a new topic's partitions.

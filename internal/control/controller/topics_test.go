@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Over many partitions every broker gets its share of replicas, and no partition has one twice.
@@ -494,4 +495,17 @@ func TestEligibleLeaderReplicas(t *testing.T) {
 	expect(k, "1 too", "[] [] -1 [1 2] 0")
 	k.must(k.heartbeat(1, nil))
 	expect(k, "1 is unfenced", "[1] [] 1 [] 1")
+}
+
+func TestCollidingNamesCanBeCreatedTogetherAndRestoredApart(t *testing.T) {
+	t.Parallel()
+	k := newCluster(t)
+	k.start(1)
+	created := k.create(createRequest("a.b", 1, 1), createRequest("a_b", 1, 1))
+	k.want("records of the creation", kinds(created.Records), "Topic Partition Topic Partition")
+
+	k.topic("c.d", []int32{1})
+	req := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{createRequest("c_d", 1, 1)}}
+	identities := map[string]extension.RestoredTopic{"c_d": {ID: kafka.UUID{7}, LeaderEpoch: 1}}
+	k.want("result of the restore", codeOf(k.c.RestoreTopics(k.at(), req, Restore{Topics: identities})), "ok")
 }

@@ -160,10 +160,6 @@ var Accepted = []Difference{
 		}},
 	{"protocol-names", "The selected group protocol differs if a member has no preference, or lists a duplicate or empty protocol name", "The choice is unspecified; Stele follows the leader's list", always,
 		func(f Finding) bool { return f.Key == 11 && f.at("Protocol") && f.Stele != null }},
-	{"colliding-topics", "One request creates two topics whose names differ only in dots and underscores", "Kafka detects the collision only across requests; Stele always rejects the second topic", always,
-		func(f Finding) bool {
-			return f.Key == 19 && f.kafkaInt("ErrorCode") == 0 && f.steleInt("ErrorCode") == 17
-		}},
 	{"unknown-operation", "An unknown IncrementalAlterConfigs operation: Kafka returns UNKNOWN_SERVER_ERROR", "Stele returns INVALID_REQUEST", always,
 		func(f Finding) bool {
 			return f.Key == 44 && f.kafkaInt("ErrorCode") == -1 && f.steleInt("ErrorCode") == 42
