@@ -49,6 +49,9 @@ type request struct {
 	Idempotent      bool              `json:"idempotent,omitempty"`
 	MaxBytes        int               `json:"max_bytes,omitempty"` // size limit; 0 for the client's default
 	Admin           *adminRequest     `json:"admin,omitempty"`     // for the admin op
+	// PauseAt is an address. Before it commits, the client connects there and waits until the connection is closed. Only
+	// goclients and platformatic support it.
+	PauseAt string `json:"pause_at,omitempty"`
 }
 
 type response struct {

@@ -19,6 +19,12 @@ import (
 // the only content of segments. It returns the records that are left.
 func writeCompacted(ctx context.Context, t *testing.T, target target, topic string) (left []record) {
 	t.Helper()
+	return writeAndCompact(ctx, t, target, topic, "./.a./././b................c.defghijklmn")
+}
+
+// writeAndCompact writes a record for each key. A dot is a record that the last dot supersedes. A slash starts a leader epoch.
+func writeAndCompact(ctx context.Context, t *testing.T, target target, topic, keys string) (left []record) {
+	t.Helper()
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -28,8 +34,6 @@ func writeCompacted(ctx context.Context, t *testing.T, target target, topic stri
 	must(createTopic(ctx, target.Addr(), topic, 1, map[string]string{
 		"cleanup.policy": "compact", "internal.segment.bytes": "700", "min.cleanable.dirty.ratio": "0",
 	}))
-	// A dot is a record that the last dot supersedes. A slash starts a leader epoch.
-	const keys = "./.a./././b................c.defghijklmn"
 	for i, key := range keys {
 		if key == '/' {
 			must(target.Stop())

@@ -39,7 +39,7 @@ func TestALateEndTxnOfARealClientTearsATransactionOnlyOnKafka(t *testing.T) {
 			addr := listener.Addr().String()
 			node := start(t, "advertised.listeners=PLAINTEXT://"+addr, "transaction.state.log.num.partitions=1")
 			relay := &commitRelay{broker: node.Addr()}
-			go relay.serve(listener)
+			go serveEach(listener, relay.forward)
 
 			for topic, command := range producers {
 				t.Run(topic, func(t *testing.T) {
@@ -100,13 +100,13 @@ type heldCommit struct {
 	broker  net.Conn
 }
 
-func (r *commitRelay) serve(listener net.Listener) {
+func serveEach(listener net.Listener, serve func(net.Conn)) {
 	for {
 		client, err := listener.Accept()
 		if err != nil {
 			return
 		}
-		go r.forward(client)
+		go serve(client)
 	}
 }
 

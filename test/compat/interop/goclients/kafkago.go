@@ -152,8 +152,13 @@ func (s segmentio) consume(r request) ([]record, error) {
 }
 
 func segmentioReader(r request) *kafka.Reader {
-	return kafka.NewReader(kafka.ReaderConfig{Brokers: []string{r.Bootstrap}, GroupID: r.Group, Topic: r.Topic,
-		StartOffset: kafka.FirstOffset, MaxWait: 200 * time.Millisecond, SessionTimeout: 10 * time.Second})
+	c := kafka.ReaderConfig{Brokers: []string{r.Bootstrap}, GroupID: r.Group, Topic: r.Topic,
+		StartOffset: kafka.FirstOffset, MaxWait: 200 * time.Millisecond, SessionTimeout: 10 * time.Second}
+	if r.PauseAt != "" {
+		// A heartbeat during the pause could find another coordinator, so the commit's connection would depend on timing.
+		c.HeartbeatInterval, c.SessionTimeout = limit, 3*limit
+	}
+	return kafka.NewReader(c)
 }
 
 func (segmentio) group(r request) ([]record, error) {
@@ -169,6 +174,7 @@ func (segmentio) group(r request) ([]record, error) {
 		}
 		out = append(out, fromSegmentio(m))
 		if len(out) == r.Count {
+			r.pause()
 			if err := reader.CommitMessages(ctx, m); err != nil {
 				return out, err
 			}

@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"sync"
 	"time"
@@ -47,6 +48,20 @@ type request struct {
 	Idempotent      bool              `json:"idempotent"`
 	MaxBytes        int               `json:"max_bytes"`
 	Admin           adminRequest      `json:"admin"`
+	PauseAt         string            `json:"pause_at"`
+}
+
+// pause waits until the test closes a connection to PauseAt, if that is set.
+func (r request) pause() {
+	if r.PauseAt == "" {
+		return
+	}
+	conn, err := net.Dial("tcp", r.PauseAt)
+	if err != nil {
+		panic(err)
+	}
+	defer conn.Close()
+	_, _ = io.Copy(io.Discard, conn)
 }
 
 type adminRequest struct {

@@ -95,6 +95,7 @@ func (s saramaClient) produce(r request) error {
 	}
 	switch r.Transaction {
 	case "commit":
+		r.pause()
 		return p.CommitTxn()
 	case "abort":
 		return p.AbortTxn()
@@ -195,6 +196,11 @@ func (s saramaClient) group(r request) ([]record, error) {
 	c := s.config()
 	c.Consumer.Offsets.Initial = sarama.OffsetOldest
 	c.Consumer.Offsets.AutoCommit.Enable = false
+	if r.PauseAt != "" {
+		// A heartbeat during the pause could find another coordinator, so the commit's connection would depend on timing.
+		c.Consumer.Group.Heartbeat.Interval = limit
+		c.Consumer.Group.Session.Timeout = 3 * limit
+	}
 	g, err := sarama.NewConsumerGroup([]string{r.Bootstrap}, r.Group, c)
 	if err != nil {
 		return nil, err
@@ -209,6 +215,7 @@ func (s saramaClient) group(r request) ([]record, error) {
 		if len(out) < r.Count {
 			return true
 		}
+		r.pause()
 		session.Commit()
 		cancel()
 		return false

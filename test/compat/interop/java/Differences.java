@@ -1,7 +1,10 @@
+import java.lang.annotation.*;
+import java.lang.reflect.Method;
 import java.time.Duration;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Function;
 import org.apache.kafka.clients.admin.*;
 import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.clients.producer.*;
@@ -24,6 +27,19 @@ public class Differences {
     static String bootstrap;
     static String stateDirectory;
     static Admin admin;
+    static List<Integer> defaultReplicas = List.of(1, 2);
+
+    /** The replicas and settings of a scenario's topic. Without this annotation, the topic is on nodes 1 and 2. */
+    @Retention(RetentionPolicy.RUNTIME)
+    @interface Topic {
+        int[] on();
+
+        String[] with() default {};
+    }
+
+    /** Marks a scenario that would disturb others. Such scenarios run last, in the order of their names. */
+    @Retention(RetentionPolicy.RUNTIME)
+    @interface Alone {}
 
     final String name;
     final TopicPartition partition;
@@ -35,26 +51,53 @@ public class Differences {
     }
 
     public static void main(String[] args) throws Exception {
-        bootstrap = args[0];
-        stateDirectory = args[1];
+        connect(args[0], args[1]);
+        runAll(Differences.class, Differences::new, () -> {});
+    }
+
+    static void connect(String servers, String directory) {
+        bootstrap = servers;
+        stateDirectory = directory;
         admin = Admin.create(Map.of("bootstrap.servers", bootstrap));
+    }
+
+    interface Action {
+        void run() throws Exception;
+    }
+
+    /** Runs the scenarios of a class, and an action beside them. Then it ends the program. */
+    static void runAll(Class<?> program, Function<String, Differences> constructor, Action meanwhile) throws Exception {
         var threads = Executors.newCachedThreadPool();
-        for (var method : Differences.class.getDeclaredMethods()) {
-            if (method.getModifiers() == java.lang.reflect.Modifier.PUBLIC) {
-                threads.execute(() -> new Differences(method.getName()).run());
+        var alone = new TreeMap<String, Method>();
+        for (var method : program.getDeclaredMethods()) {
+            if (method.isAnnotationPresent(Alone.class)) {
+                alone.put(method.getName(), method);
+            } else if (method.getModifiers() == java.lang.reflect.Modifier.PUBLIC) {
+                var scenario = constructor.apply(method.getName());
+                threads.execute(() -> scenario.run(method));
             }
         }
+        meanwhile.run();
         threads.shutdown();
         boolean finished = threads.awaitTermination(150, TimeUnit.SECONDS);
-        new Differences("connectionRateQuota").run();
+        alone.forEach((name, method) -> constructor.apply(name).run(method));
         System.exit(finished ? 0 : 1);
     }
 
-    void run() {
+    void run(Method scenario) {
         String result = "ok";
         try {
-            create(name, Map.of());
-            Differences.class.getDeclaredMethod(name).invoke(this);
+            var topic = scenario.getAnnotation(Topic.class);
+            if (topic == null) {
+                create(name, Map.of());
+            } else {
+                var settings = new HashMap<String, String>();
+                for (String setting : topic.with()) {
+                    settings.put(setting.split("=")[0], setting.split("=")[1]);
+                }
+                create(name, Arrays.stream(topic.on()).boxed().toList(), settings);
+            }
+            scenario.invoke(this);
             for (var client : clients) {
                 client.close();
             }
@@ -62,7 +105,13 @@ public class Differences {
             e.printStackTrace();
             result = String.valueOf(Objects.requireNonNullElse(e.getCause(), e));
         }
-        System.out.println(name + "\t" + result.replace('\n', ' '));
+        System.out.println(scenario.getName() + "\t" + result.replace('\n', ' '));
+    }
+
+    /** Has the test carry out a command, such as "pause 1 2", and waits for it. See stage.carryOut for the commands. */
+    static void command(String command) throws Exception {
+        System.out.println("!" + command);
+        System.in.read();
     }
 
     // Producers
@@ -274,7 +323,8 @@ public class Differences {
     }
 
     /** Runs alone, because all scenarios have the same address. */
-    void connectionRateQuota() throws Exception {
+    @Alone
+    public void connectionRateQuota() throws Exception {
         quota("ip", "127.0.0.1", "connection_creation_rate", 1.0);
         for (int i = 0; i < 14; i++) {
             write("next");
@@ -288,8 +338,7 @@ public class Differences {
         write("held");
         var worker = worker();
         take(worker, "held");
-        admin.alterPartitionReassignments(Map.of(partition, Optional.of(new NewPartitionReassignment(List.of(2))))).all().get();
-        await("the move", () -> admin.listPartitionReassignments(Set.of(partition)).reassignments().get().isEmpty());
+        moveTo(2);
         write("last");
         take(worker, "last");
     }
@@ -324,11 +373,7 @@ public class Differences {
         writeBatch(150);
         write("last");
         var worker = worker("share.acknowledgement.mode", "explicit");
-        await("the record after the rejected records", () -> {
-            var records = worker.poll(POLL);
-            records.forEach(record -> worker.acknowledge(record, AcknowledgeType.REJECT));
-            return values(records).contains("last");
-        });
+        await("the record after the rejected records", () -> reject(worker).contains("last"));
     }
 
     // Streams groups
@@ -345,16 +390,13 @@ public class Differences {
     }
 
     /** Runs a topology until it has processed a new record, and has learned of its own endpoint. */
-    void stream(java.util.function.Function<StreamsBuilder, KStream<String, String>> topology, String value) throws Exception {
+    void stream(Function<StreamsBuilder, KStream<String, String>> topology, String value) throws Exception {
         write(value);
         var seen = new ConcurrentLinkedQueue<String>();
         var failure = new AtomicReference<Throwable>();
         var builder = new StreamsBuilder();
         topology.apply(builder).foreach((key, processed) -> seen.add(processed));
-        var settings = settings("application.id", name, "group.protocol", "streams", "state.dir", stateDirectory,
-            "application.server", "localhost:1",
-            "default.key.serde", Serdes.StringSerde.class, "default.value.serde", Serdes.StringSerde.class);
-        try (var streams = new KafkaStreams(builder.build(), settings)) {
+        try (var streams = new KafkaStreams(builder.build(), streamsSettings())) {
             streams.setUncaughtExceptionHandler(e -> {
                 failure.set(e);
                 return StreamThreadExceptionResponse.SHUTDOWN_CLIENT;
@@ -367,6 +409,12 @@ public class Differences {
                 return seen.contains(value) && !streams.metadataForAllStreamsClients().isEmpty();
             });
         }
+    }
+
+    Properties streamsSettings() {
+        return settings("application.id", name, "group.protocol", "streams", "state.dir", stateDirectory,
+            "application.server", "localhost:1",
+            "default.key.serde", Serdes.StringSerde.class, "default.value.serde", Serdes.StringSerde.class);
     }
 
     // Helpers
@@ -422,7 +470,8 @@ public class Differences {
 
     Consumer<String, String> consumer(Object... more) {
         var settings = settings(more);
-        settings.putAll(Map.of("group.id", name, "auto.offset.reset", "earliest", "enable.auto.commit", false));
+        settings.putIfAbsent("group.id", name);
+        settings.putAll(Map.of("auto.offset.reset", "earliest", "enable.auto.commit", false));
         return keep(new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer()));
     }
 
@@ -434,6 +483,10 @@ public class Differences {
 
     ShareConsumer<String, String> worker(Object... more) throws Exception {
         configure(ConfigResource.Type.GROUP, "share.auto.offset.reset", "earliest");
+        return workerFromLatest(more);
+    }
+
+    ShareConsumer<String, String> workerFromLatest(Object... more) {
         var settings = settings(more);
         settings.put("group.id", name);
         var worker = keep(new KafkaShareConsumer<>(settings, new StringDeserializer(), new StringDeserializer()));
@@ -456,8 +509,17 @@ public class Differences {
         return seen;
     }
 
-    static void take(ShareConsumer<String, String> worker, String last) throws Exception {
-        await("the record " + last, () -> values(worker.poll(POLL)).contains(last));
+    static List<String> take(ShareConsumer<String, String> worker, String last) throws Exception {
+        var seen = new ArrayList<String>();
+        await("the record " + last, () -> seen.addAll(values(worker.poll(POLL))) && seen.contains(last));
+        return seen;
+    }
+
+    /** Polls once, rejects the records, and returns their values. */
+    static List<String> reject(ShareConsumer<String, String> worker) {
+        var records = worker.poll(POLL);
+        records.forEach(record -> worker.acknowledge(record, AcknowledgeType.REJECT));
+        return values(records);
     }
 
     ConsumerGroupDescription group() throws Exception {
@@ -474,12 +536,47 @@ public class Differences {
     }
 
     static void create(String topic, Map<String, String> settings) throws Exception {
-        admin.createTopics(List.of(new NewTopic(topic, Map.of(0, List.of(1, 2))).configs(settings))).all().get();
+        create(topic, defaultReplicas, settings);
+    }
+
+    static void create(String topic, List<Integer> replicas, Map<String, String> settings) throws Exception {
+        admin.createTopics(List.of(new NewTopic(topic, Map.of(0, replicas)).configs(settings))).all().get();
     }
 
     void configure(ConfigResource.Type type, String key, String value) throws Exception {
         var change = new AlterConfigOp(new ConfigEntry(key, value), AlterConfigOp.OpType.SET);
         admin.incrementalAlterConfigs(Map.of(new ConfigResource(type, name), List.of(change))).all().get();
+    }
+
+    void moveTo(int node) throws Exception {
+        var target = Optional.of(new NewPartitionReassignment(List.of(node)));
+        admin.alterPartitionReassignments(Map.of(partition, target)).all().get();
+        await("the move", () -> admin.listPartitionReassignments(Set.of(partition)).reassignments().get().isEmpty());
+    }
+
+    static void expect(boolean met, String what, Object got) {
+        if (!met) {
+            throw new AssertionError("want " + what + ", got " + got);
+        }
+    }
+
+    /** Reports whether an action ends without an error of a Kafka client. */
+    static boolean succeeds(Action action) throws Exception {
+        try {
+            action.run();
+            return true;
+        } catch (KafkaException | ExecutionException e) {
+            e.printStackTrace();
+            return false;
+        }
+    }
+
+    /** Returns a consumer at the first record, which needs no coordinator. */
+    Consumer<String, String> assigned(Object... more) {
+        var consumer = keep(new KafkaConsumer<>(settings(more), new StringDeserializer(), new StringDeserializer()));
+        consumer.assign(List.of(partition));
+        consumer.seekToBeginning(List.of(partition));
+        return consumer;
     }
 
     static void quota(String type, String entity, String key, Double value) throws Exception {
@@ -488,10 +585,14 @@ public class Differences {
     }
 
     static void await(String what, Callable<Boolean> condition) throws Exception {
-        long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(40);
+        await(what, 40, condition);
+    }
+
+    static void await(String what, int seconds, Callable<Boolean> condition) throws Exception {
+        long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(seconds);
         while (!condition.call()) {
             if (System.nanoTime() > deadline) {
-                throw new AssertionError("want " + what + " within 40 s");
+                throw new AssertionError("want " + what + " within " + seconds + " s");
             }
             Thread.sleep(100);
         }

@@ -1,6 +1,15 @@
 // @platformatic/kafka, which speaks only the newer versions of everything.
 
 import { randomUUID } from 'node:crypto'
+import { once } from 'node:events'
+import { connect } from 'node:net'
+
+// pause waits until the test closes a connection to pause_at, if that is set.
+async function pause(request) {
+  if (!request.pause_at) return
+  const [host, port] = request.pause_at.split(':')
+  await once(connect(Number(port), host).resume(), 'close')
+}
 
 export default function ({ require, plain, decode, until, byPartition, Cannot }) {
   const { Admin, Consumer, ConfigResourceTypes, FetchIsolationLevels, IncrementalAlterConfigOperationTypes, ProduceAcks, Producer } = require('@platformatic/kafka')
@@ -34,6 +43,7 @@ export default function ({ require, plain, decode, until, byPartition, Cannot })
           })),
         })
       }
+      await pause(request)
       if (request.transaction === 'commit') await transaction.commit()
       if (request.transaction === 'abort') await transaction.abort()
     } finally {
@@ -86,7 +96,9 @@ export default function ({ require, plain, decode, until, byPartition, Cannot })
   }
 
   async function group(request) {
-    const c = consumer(request, request.group)
+    // A heartbeat during the pause could find another coordinator, so the commit's connection would depend on timing.
+    const rareHeartbeats = { sessionTimeout: 90000, heartbeatInterval: 30000 }
+    const c = consumer(request, request.group, request.pause_at ? rareHeartbeats : {})
     const records = []
     try {
       const stream = await c.consume({ topics: [request.topic], mode: 'committed', fallbackMode: 'earliest' })
@@ -103,6 +115,7 @@ export default function ({ require, plain, decode, until, byPartition, Cannot })
         () => `${records.length} of ${request.count} records`
       )
       if (failure) throw failure
+      await pause(request)
       await c.commit({ offsets: [last] })
       await stream.close()
       return { records }
