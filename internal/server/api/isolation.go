@@ -184,7 +184,10 @@ func connectionOf(r *network.Request) timeline.Connection {
 	// Libraries that still use the protocol of Kafka 2.3, such as KafkaJS, do not retry all requests to a coordinator. They
 	// have neither a software name (KIP-511) nor flexible versions (KIP-482).
 	usesOldProtocol := r.SoftwareName == "" && !r.Msg.IsFlexible()
-	return timeline.Connection{ID: r.ConnID, MayNotRetry: usesOldProtocol}
+	// Sarama retries the requests of transactions, but drops a manual offset commit.
+	_, isOffsetCommit := r.Msg.(*kmsg.OffsetCommitRequest)
+	isSaramaCommit := isOffsetCommit && r.SoftwareName == "sarama"
+	return timeline.Connection{ID: r.ConnID, MayNotRetry: usesOldProtocol || isSaramaCommit}
 }
 
 // closeIfLate closes the connection of a request that its client has given up; see coordinator.ErrLateRequest. If the client

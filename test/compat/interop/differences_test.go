@@ -32,7 +32,6 @@ var stops = map[string]map[string]string{
 	"groupDeletedUnderARunningMember":         {"kafka": "GroupIdNotFound"},
 	"staticMemberRestartsWithAnotherTopic":    {"kafka": "want the record first"},
 	"streamsTopologyChanges":                  {"kafka": "InvalidRequest"},
-	"sarama-offset":                           {"stele": "not committed"},
 
 	// With faults.
 	"endOffsetAtASoleSurvivor":                        {"stele": "Failed to get offsets"},
