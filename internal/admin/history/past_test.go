@@ -16,12 +16,6 @@ import (
 	"github.com/stelelog/stele/test/harness/virtual"
 )
 
-// createTopic returns once the event of the creation has had time to reach the events topic.
-func createTopic(c *virtual.Trio, name string) {
-	c.CreateTopic(name, 0)
-	time.Sleep(5 * time.Second)
-}
-
 // expectCreation returns an error unless the creation of a topic is among the events, or the reader was told of a gap.
 func expectCreation(topic string, recorded []*events.Event, gaps []string) error {
 	isCreation := func(e *events.Event) bool { return e.Reason == events.TopicCreated && e.Topic == topic }
@@ -32,7 +26,7 @@ func expectCreation(topic string, recorded []*events.Event, gaps []string) error
 func TestThePastHasEveryChangeOrSaysWhatIsMissing(t *testing.T) {
 	virtual.Sweep(t, nil, func(c *virtual.Trio, name string) virtual.Operation {
 		period := nodehistory.Period{Since: time.Now()}
-		createTopic(c, name)
+		c.CreateTopic(name, 0)
 		var past history.Past
 		return virtual.Operation{
 			Run: func(ctx context.Context, client *kgo.Client) (err error) {
@@ -51,7 +45,7 @@ func TestThePastHasEveryChangeOrSaysWhatIsMissing(t *testing.T) {
 
 func TestTheEventsHaveEveryChangeOrAGap(t *testing.T) {
 	virtual.Sweep(t, nil, func(c *virtual.Trio, name string) virtual.Operation {
-		createTopic(c, name)
+		c.CreateTopic(name, 0)
 		var recorded []*events.Event
 		var gaps []string
 		return virtual.Operation{

@@ -16,11 +16,18 @@ import (
 	"github.com/stelelog/stele/test/harness/virtual"
 )
 
-// slowInput yields the lines 1 to last, each for a request of its own.
-func slowInput(topic string, last int) func() (*kgo.Record, error) {
+// slowInput yields the lines 1 to last, each after w has written the previous line, and so for a request of its own.
+func slowInput(ctx context.Context, w *linewriter.Writer, topic string, last int) func() (*kgo.Record, error) {
+	written := make(chan struct{}, last)
+	w.OnWritten = func(*kgo.Record) { written <- struct{}{} }
 	line := 0
 	return func() (*kgo.Record, error) {
-		time.Sleep(100 * time.Millisecond)
+		if line > 0 {
+			select {
+			case <-written:
+			case <-ctx.Done():
+			}
+		}
 		line++
 		if line > last {
 			return nil, io.EOF
@@ -35,7 +42,7 @@ func TestEveryLineIsWrittenOnceThroughAFailover(t *testing.T) {
 		var report linewriter.Report
 		return virtual.Operation{
 			Run: func(ctx context.Context, faulty *kgo.Client) (err error) {
-				w := &linewriter.Writer{Timeout: 30 * time.Second, Grace: time.Second, OnWritten: func(*kgo.Record) {}}
+				w := &linewriter.Writer{Timeout: 30 * time.Second, Grace: time.Second}
 				client, err := kgo.NewClient(append(w.ClientOptions(), faulty.Opts()...)...)
 				c.Must(err)
 				// The senders would wait for the ID behind a lock, which stops virtual time.
@@ -43,7 +50,7 @@ func TestEveryLineIsWrittenOnceThroughAFailover(t *testing.T) {
 					_, _, err := client.ProducerID(ctx)
 					return err
 				})
-				report, err = w.Run(ctx, client, slowInput(name, 4))
+				report, err = w.Run(ctx, client, slowInput(ctx, w, name, 4))
 				return err
 			},
 			Check: func() error {
