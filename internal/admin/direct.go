@@ -65,6 +65,10 @@ func Connect(ctx context.Context, client *kgo.Client, timeout time.Duration) (*D
 		return nil, WrapError("describe the cluster", err)
 	}
 	resp, err := RequestMetadata(ctx, d.seed)
+	// The broker may have died since its first response, and another bootstrap server can take its place.
+	if IsTransient(err) && d.bootstrap(ctx, seeds, timeout) == nil {
+		resp, err = RequestMetadata(ctx, d.seed)
+	}
 	if err != nil {
 		d.Close()
 		return nil, WrapError("list topics", err)
