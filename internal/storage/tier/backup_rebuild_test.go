@@ -2,6 +2,8 @@ package tier_test
 
 import (
 	"fmt"
+	"maps"
+	"strings"
 	"testing"
 
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -152,6 +154,38 @@ func TestRepairOfACompactedLogGivesUpADamagedEndThatAnInterruptedUploadFollows(t
 		c.Must(err)
 		if len(result.GivenUp) == 0 || result.GivenUp[0].From != 1 {
 			t.Errorf("the repair returns %+v, want offset 1 given up, because its object is damaged", result)
+		}
+	})
+}
+
+func TestPointOfACompactedLogOutlastsTheLossOfItsManifestAfterAnInterruptedRewrite(t *testing.T) {
+	runWithHistory(t, func(t *testing.T, a *archive) {
+		compact(a.Cluster)
+		for i := range 30 {
+			a.put(fmt.Sprint("key", i%10), true)
+		}
+		point := a.takePoint()
+		_, want := a.readAt(point)
+
+		// All objects of the new copy arrive, but the earlier manifest is neither saved nor replaced.
+		a.SetFault(func(r tiertest.StoreRequest, do func() error) error {
+			if strings.HasSuffix(r.Name, ".saved") {
+				return tiertest.ErrStore
+			}
+			return do()
+		})
+		for i := range 10 {
+			a.put(fmt.Sprint("key", i), true)
+		}
+		a.clean()
+		tiertest.Settle(2 * backupInterval)
+
+		a.StoreDown() // for the broker
+		a.RemoveObject("manifest")
+		_, err := a.Bucket.Repair(t.Context(), tiertest.Partition, tier.RepairOptions{Progress: func(int64) {}})
+		a.Must(err)
+		if _, got := a.readAt(point); !maps.Equal(got, want) {
+			t.Errorf("the point has the values %v, want %v as before", got, want)
 		}
 	})
 }

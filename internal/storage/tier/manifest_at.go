@@ -55,11 +55,19 @@ func (b Bucket) ManifestAt(ctx context.Context, id kafka.TopicIDPartition, at Po
 	if err != nil {
 		return nil, err
 	}
-	m, _, err := b.newManifestSearch(ctx, id, live, listed).find(at, timeMs)
-	if errors.Is(err, ErrExpired) && liveErr != nil {
+	search := b.newManifestSearch(ctx, id, live, listed)
+	m, _, err := search.find(at, timeMs)
+	if !errors.Is(err, ErrExpired) {
+		return m, err
+	}
+	if liveErr != nil {
 		return nil, liveErr
 	}
-	return m, err
+	m, searchErr := search.findAmongLeftOutObjects(at)
+	if m == nil {
+		return nil, cmp.Or(searchErr, err)
+	}
+	return m, searchErr
 }
 
 // manifestSearch looks for a position among the live and the saved manifests of a partition.
@@ -115,6 +123,33 @@ func (s manifestSearch) find(at Position, timeMs int64) (found *Manifest, source
 	return found, source, s.replaceDamaged(found)
 }
 
+// findAmongLeftOutObjects returns a manifest for a position that only a lost manifest had, or nil.
+//
+// A leader uploads a new copy of a compacted log up to offset 92, and crashes before it has saved and replaced the manifest.
+// If that manifest is then lost, the rebuilt one has the new copy, which cannot be cut at an earlier point's offset 72. The
+// objects of the earlier copy are still there, because the object check keeps what a rebuild has left out.
+func (s manifestSearch) findAmongLeftOutObjects(at Position) (*Manifest, error) {
+	predatesRebuild := func(o segmentName) bool { return o.uploader < s.live.KeepBelowEpoch && o.start < at.End }
+	objects, err := s.bucket.readObjects(s.ctx, s.id, s.listed, predatesRebuild)
+	if err != nil {
+		return nil, err
+	}
+	objects = slices.DeleteFunc(objects, func(o foundObject) bool { return !o.isOfCompactedBackup() || o.NeedsEnd > at.End })
+	if len(objects) == 0 {
+		return nil, nil
+	}
+	restores, err := s.bucket.readRestoredLogs(s.ctx, s.id, s.listed)
+	if err != nil {
+		return nil, err
+	}
+	m, err := s.cutToPosition(rebuiltManifest(s.listed, objects, restores, at.Start), at)
+	isSuspect := func(e Entry) bool { return s.isSuspect(m, e) }
+	if m == nil || slices.ContainsFunc(m.Entries, isSuspect) {
+		return nil, err // with a gap, these are rather the remains of a copy that has expired
+	}
+	return m, nil
+}
+
 // cut returns the manifest with the given name, reduced to a position. It returns nil if the manifest cannot serve it.
 func (s manifestSearch) cut(name string, at Position) (*Manifest, error) {
 	whole := s.live
@@ -127,6 +162,10 @@ func (s manifestSearch) cut(name string, at Position) (*Manifest, error) {
 			return nil, err
 		}
 	}
+	return s.cutToPosition(whole, at)
+}
+
+func (s manifestSearch) cutToPosition(whole *Manifest, at Position) (*Manifest, error) {
 	if !whole.spans(at) {
 		return nil, nil
 	}
