@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/replica"
@@ -536,6 +537,26 @@ func TestIdlePartitionIsUploadedAgainOnceTheStoreWasEmptied(t *testing.T) {
 		c.ExpectRemote(0, 20)
 		if topics, err := c.Bucket.Topics(t.Context()); err != nil || len(topics) != 1 {
 			t.Errorf("the store has the topics %v (%v), want the definition of t again", topics, err)
+		}
+	})
+}
+
+// Only the claim shows a conflict or discarded records, and the next restore point may be minutes away.
+func TestNewCoordinatorOfAClusterWithTieredTopicsClaimsItsManifestBeforeAnyCapture(t *testing.T) {
+	runBackedUp(t, 1, func(t *testing.T, c *tiertest.Cluster) {
+		compact(c).put("key", true)
+		tiertest.Settle(backupInterval)
+		c.Replay(&metadata.ConfigRecord{
+			ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "remote.storage.enable", Value: new("true"),
+		})
+		c.Configure(func(topic *replica.TopicConfig, s *tier.Settings) {
+			topic.Tier, s.BackupInterval = tier.TopicConfig{OnlyForPoints: true}, 0
+		})
+		c.Elect(-1)
+		c.Elect(1)
+		tiertest.Settle(time.Second)
+		if got, want := c.Manifest().Owner.LeaderEpoch, c.Broker(1).Partition("t").Role().LeaderEpoch; got != want {
+			t.Errorf("the manifest belongs to leader epoch %d, want %d", got, want)
 		}
 	})
 }

@@ -210,9 +210,11 @@ func (w *worker) beginRound(interrupt context.CancelFunc) (Role, tieringState) {
 	p.role = Role{LeaderEpoch: -2}
 	p.interrupt = interrupt
 	config := p.config
-	// A cluster without tiered topics captures nothing, and must then write no manifests for its coordinators.
-	config.OnlyForPoints = config.OnlyForPoints && p.wasCaptured
+	wasCaptured := p.wasCaptured
 	p.mu.Unlock()
+	// A cluster without tiered topics captures nothing, and must then write no manifests for its coordinators. In any other,
+	// a new leader must not wait for its first capture, because only its claim shows a conflict or discarded records.
+	config.OnlyForPoints = config.OnlyForPoints && (wasCaptured || p.m.StoresAnyTopic(p.m.image.Load()))
 
 	role, _, v := p.replica.State()
 	tiering := w.tiering.next(config, v.UsesRemote())
