@@ -114,8 +114,9 @@ func TestAPartitionAwaitsTheRetriesOfAtMost100UnknownProducers(t *testing.T) {
 		expectRetry(id)
 	}
 	x.append(idempotent(100, 0, 5, 1, false))
-	x.append(idempotent(0, 0, 5, 1, false)) // this retry makes room
-	expectRetry(101)
+	expectRetry(101)                        // although none of the 100 producers has retried
+	x.append(idempotent(1, 0, 5, 1, false)) // this retry makes room
+	expectRetry(102)
 }
 
 // Sequence numbers wrap from math.MaxInt32 to 0.

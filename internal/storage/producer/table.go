@@ -1,6 +1,7 @@
 package producer
 
 import (
+	"maps"
 	"math"
 	"slices"
 	"sort"
@@ -213,7 +214,9 @@ func (p *Table) checkUnknownProducer(id int64, batch batchStart) error {
 		return nil
 	}
 	if !isAwaited && len(p.awaitedRetries) >= maxAwaitedRetries {
-		// The retry could not be recognized, so the batch is accepted, as in Kafka.
+		// The retry could not be recognized, so the batch is accepted, as in Kafka. Producers that have given up must not
+		// fill the table for good, so the one with the oldest ID makes room.
+		delete(p.awaitedRetries, slices.Min(slices.Collect(maps.Keys(p.awaitedRetries))))
 		return nil
 	}
 	if p.awaitedRetries == nil {
