@@ -237,5 +237,25 @@ func UpdateFeatures(ctx context.Context, client *kgo.Client, req *kmsg.UpdateFea
 	if err != nil {
 		return admin.WrapError("update features", err)
 	}
-	return admin.WrapError("update features", kerr.ErrorForCode(resp.ErrorCode), admin.StringOrEmpty(resp.ErrorMessage))
+	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil || req.ValidateOnly {
+		return admin.WrapError("update features", err, admin.StringOrEmpty(resp.ErrorMessage))
+	}
+	admin.AwaitApplied(ctx, client, func(ctx context.Context, _ int32, broker kmsg.Requestor) (bool, error) {
+		return showsLevels(ctx, broker, req.FeatureUpdates)
+	})
+	return nil
+}
+
+// showsLevels reports whether a broker has applied the updates.
+func showsLevels(ctx context.Context, broker kmsg.Requestor, updates []kmsg.UpdateFeaturesRequestFeatureUpdate) (bool, error) {
+	versions, err := admin.RequestVersions(ctx, broker)
+	if err != nil {
+		return false, err
+	}
+	levels := map[string]int16{} // a feature at level 0 is not listed
+	for _, f := range versions.FinalizedFeatures {
+		levels[f.Name] = f.MaxVersionLevel
+	}
+	isPending := func(u kmsg.UpdateFeaturesRequestFeatureUpdate) bool { return levels[u.Feature] != u.MaxVersionLevel }
+	return !slices.ContainsFunc(updates, isPending), nil
 }

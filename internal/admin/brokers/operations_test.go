@@ -3,13 +3,17 @@ package brokers_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/virtual"
 )
 
@@ -36,6 +40,35 @@ func TestABrokerInMaintenanceLeadsNothing(t *testing.T) {
 					}
 				}
 				return nil
+			},
+		}
+	})
+}
+
+func TestAChangedFeatureLevelIsKnownToEveryBroker(t *testing.T) {
+	const feature, upgrade, downgrade = "eligible.leader.replicas.version", 1, 2
+	change := func(level int16, kind int8) *kmsg.UpdateFeaturesRequest {
+		req := kmsg.NewPtrUpdateFeaturesRequest()
+		req.FeatureUpdates = []kmsg.UpdateFeaturesRequestFeatureUpdate{{Feature: feature, MaxVersionLevel: level, UpgradeType: kind}}
+		return req
+	}
+	virtual.Sweep(t, nil, func(c *virtual.Trio, _ string) virtual.Operation {
+		c.Must(brokers.UpdateFeatures(c.T.Context(), c.Client, change(0, downgrade)))
+		return virtual.Operation{
+			Run: func(ctx context.Context, client *kgo.Client) error {
+				return brokers.UpdateFeatures(ctx, client, change(1, upgrade))
+			},
+			Check: func() error {
+				return c.OnEveryBroker(func(broker kmsg.Requestor) error {
+					versions, err := admin.RequestVersions(c.T.Context(), broker)
+					if err != nil {
+						return err
+					}
+					isUpgraded := slices.ContainsFunc(versions.FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
+						return f.Name == feature && f.MaxVersionLevel == 1
+					})
+					return harness.Expect(isUpgraded, "want %s at level 1, got %v", feature, versions.FinalizedFeatures)
+				})
 			},
 		}
 	})

@@ -77,17 +77,9 @@ type purge struct {
 }
 
 func (p *purge) run(ctx context.Context) error {
-	brief, cancel := context.WithTimeout(ctx, admin.RequestTimeout)
-	defer cancel()
-	cluster, err := kadm.NewClient(p.client).BrokerMetadata(brief)
+	last, err := admin.RetryQuery(ctx, p.client, func() (extension.Purged, error) { return p.purgeAllBrokers(ctx) })
 	if err != nil {
-		return admin.WrapError("list the brokers", err)
-	}
-	var last extension.Purged
-	for _, b := range cluster.Brokers {
-		if last, err = p.purgeBroker(ctx, p.client.Broker(int(b.NodeID))); err != nil {
-			return admin.WrapError(fmt.Sprint("purge broker ", b.NodeID), err)
-		}
+		return err
 	}
 	if p.result.DryRun {
 		p.result.GroupSettings, p.result.Tokens = last.ConfiguredGroups, last.Tokens
@@ -100,6 +92,28 @@ func (p *purge) run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// purgeAllBrokers returns the last response of the last broker. It is safe to repeat.
+func (p *purge) purgeAllBrokers(ctx context.Context) (last extension.Purged, err error) {
+	// What stays is counted again by a repetition. What an earlier attempt has removed is not.
+	p.result.OpenTransactions, p.result.GroupsWithMembers = 0, 0
+	if p.result.DryRun {
+		p.result.TransactionalIDs, p.result.Groups = 0, 0
+		p.result.TransactionalIDNames, p.result.GroupNames = extension.NamePatterns{}, extension.NamePatterns{}
+	}
+	brief, cancel := context.WithTimeout(ctx, admin.RequestTimeout)
+	defer cancel()
+	cluster, err := admin.RequestBrokers(brief, admin.ViaBootstrap(p.client))
+	if err != nil {
+		return last, admin.WrapError("list the brokers", err)
+	}
+	for _, b := range cluster.Brokers {
+		if last, err = p.purgeBroker(ctx, p.client.Broker(int(b.NodeID))); err != nil {
+			return last, admin.WrapError(fmt.Sprint("purge broker ", b.NodeID), err)
+		}
+	}
+	return last, nil
 }
 
 // purgeBroker repeats the request until the broker has nothing left to remove, and returns its last response.

@@ -3,6 +3,7 @@ package groups_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -109,6 +110,29 @@ func TestAShiftOfOffsetsIsAppliedOnce(t *testing.T) {
 				return err
 			},
 			Check: func() error { return expectOffsets(c, name, 3) },
+		}
+	})
+}
+
+func TestTheListHasEveryGroupOrSaysThatSomeAreMissing(t *testing.T) {
+	virtual.Sweep(t, nil, func(c *virtual.Trio, name string) virtual.Operation {
+		c.CreateTopic(name, 1)
+		// Consecutive names belong to different partitions of __consumer_offsets.
+		want := []string{name + "-a", name + "-b", name + "-c"}
+		for _, group := range want {
+			c.Commit(group, name, 1)
+		}
+		var listed []groups.ListedGroup
+		var missing error
+		return virtual.Operation{
+			Run: func(ctx context.Context, client *kgo.Client) (err error) {
+				listed, missing, err = groups.List(ctx, client, nil)
+				return err
+			},
+			Check: func() error {
+				listed = slices.DeleteFunc(listed, func(g groups.ListedGroup) bool { return !slices.Contains(want, g.Group) })
+				return harness.Expect(len(listed) == len(want) || missing != nil, "want the groups %v, got %v", want, listed)
+			},
 		}
 	})
 }

@@ -202,3 +202,26 @@ func TestDescribeIsCompleteOrSaysWhatItLacks(t *testing.T) {
 		}
 	})
 }
+
+func TestAPurgedTopicCanNoLongerBeUndeleted(t *testing.T) {
+	virtual.Sweep(t, nil, func(c *virtual.Trio, name string) virtual.Operation {
+		c.CreateTopic(name, 1)
+		_, err := topics.Delete(c.T.Context(), c.Client, name)
+		c.Must(err)
+		list, err := topics.ListDeleted(c.T.Context(), c.Client, name)
+		c.Must(err)
+		deleted := list.Topics[0]
+		return virtual.Operation{
+			Run: func(ctx context.Context, client *kgo.Client) error {
+				return topics.PurgeDeleted(ctx, client, name, deleted.TopicID)
+			},
+			Check: func() error {
+				return c.OnEveryBroker(func(broker kmsg.Requestor) error {
+					restorable, err := topics.RestorableUntil(c.T.Context(), broker)
+					until := restorable[deleted.TopicID]
+					return errors.Join(err, harness.Expect(until <= time.Now().UnixMilli(), "want no grace period, got one until %d", until))
+				})
+			},
+		}
+	})
+}

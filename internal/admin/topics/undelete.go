@@ -206,6 +206,13 @@ func currentLeaders(ctx context.Context, client *kgo.Client, t DeletedTopic) (de
 // PurgeDeleted ends the grace period of a deleted topic. The brokers delete its records in the background. It needs
 // DELETE on the topic's name.
 func PurgeDeleted(ctx context.Context, client *kgo.Client, name string, id kafka.UUID) error {
-	_, err := call.PurgeTopic.Send(ctx, client, extension.NamedTopic{Name: name, ID: id})
-	return admin.WrapError("purge topic "+name, err)
+	if _, err := call.PurgeTopic.Send(ctx, client, extension.NamedTopic{Name: name, ID: id}); err != nil {
+		return admin.WrapError("purge topic "+name, err)
+	}
+	admin.AwaitApplied(ctx, client, func(ctx context.Context, _ int32, broker kmsg.Requestor) (bool, error) {
+		restorable, err := RestorableUntil(ctx, broker)
+		_, isRestorable := restorable[id]
+		return !isRestorable, err
+	})
+	return nil
 }
