@@ -291,7 +291,7 @@ func (p *producer) produce(ctx context.Context, partition, records int) {
 		case errors.Is(err, kerr.NotLeaderForPartition), errors.Is(err, kerr.UnknownTopicOrPartition),
 			errors.Is(err, kerr.UnknownTopicID),
 			errors.Is(err, kerr.FencedLeaderEpoch), errors.Is(err, kerr.KafkaStorageError),
-			errors.Is(err, kerr.LeaderNotAvailable), p.w.missedPromotion(err):
+			errors.Is(err, kerr.LeaderNotAvailable):
 			p.stale = true
 		case errors.Is(err, kerr.OutOfOrderSequenceNumber), errors.Is(err, kerr.UnknownProducerID),
 			errors.Is(err, kerr.InvalidProducerEpoch):
@@ -308,12 +308,6 @@ func (p *producer) produce(ctx context.Context, partition, records int) {
 			return
 		}
 	}
-}
-
-// missedPromotion reports whether err can come from a broker that is cut off from the controller, and so takes a promoted
-// topic for a read-only mirror. An application would fail and start again; the producers here just try again.
-func (w *world) missedPromotion(err error) bool {
-	return w.coverage.excuseIf(w.mirroring && errors.Is(err, kerr.PolicyViolation), missedPromotion)
 }
 
 // consumer reads one topic from the start and commits its position.

@@ -49,7 +49,7 @@ var required = []string{
 	"elect: another in-sync replica",
 	"elect: an unresponsive broker is fenced before its session expires",
 	"faults: stalled disk", "faults: slow disk", "health: a stalled leader was replaced in time",
-	"health: a broker is demoted",
+	"health: a broker is demoted", "health: records were committed throughout a long cut", "faults: late requests",
 	"admin: directory move completed",
 	"faults: clock step", "faults: empty disk", "faults: remote store", "admin: voter removed", "admin: reassignment",
 	"transactions: committed, version 1", "transactions: committed, version 2", "transactions: producer fenced",

@@ -45,7 +45,6 @@ const (
 	abandonedBatchIsLate oracle.Excuse = "out of order: the producer had given up the batch"
 	sequenceRejected     oracle.Excuse = "producer error: sequence rejected in a seed without losses"
 	writerFailsAfterLoss oracle.Excuse = "producer error: the seed allows losses"
-	missedPromotion      oracle.Excuse = "producer error: the broker has missed the promotion"
 	takenForRetry        oracle.Excuse = "acknowledged and not found: the seed allows losses"
 	bitFlipped           oracle.Excuse = "wrong checksum: a flipped bit is not repaired yet"
 	resetAfterLoss       oracle.Excuse = "consumer reset: the seed allows losses"
@@ -132,7 +131,7 @@ func excuseRows() (rows []excuseRow) {
 	add(func(scenario) bool { return true }, epochNotReplayed, abandonedBatchIsLate,
 		emptyLogMovedBack, nodeExited, directoryMissing, offsetsHidden)
 	add(oneCluster, diskFailed, diskFull)
-	add(func(s scenario) bool { return s.mirroring }, missedPromotion, groupsWarnedOf, noRestorePoint)
+	add(func(s scenario) bool { return s.mirroring }, groupsWarnedOf, noRestorePoint)
 	add(func(s scenario) bool { return s.mirroring || (lossy(s) && s.tiering) }, leaderJumped)
 	add(func(s scenario) bool { return oneCluster(s) && s.eligible }, lostTopicGivenUp)
 	add(func(s scenario) bool { return oneCluster(s) && s.compaction }, copiedAgain)
