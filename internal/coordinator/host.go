@@ -378,7 +378,7 @@ func readShardOf[T any, S machine[R], R any](
 
 // listAll concatenates what list returns for each shard. It skips a shard that this broker no longer coordinates.
 func listAll[T any, S machine[R], R any](ctx context.Context, h *host[S, R], list func(S, time.Time) []T) ([]T, error) {
-	if h.isClosed() {
+	if h.isClosed() || h.broker.IsIsolated() {
 		return nil, timeline.ErrCoordinatorNotAvailable
 	}
 	var listed []T

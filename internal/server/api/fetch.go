@@ -126,15 +126,30 @@ func (a *brokerAPI) fetch(
 	}
 }
 
-// withdrawDoubtful replaces the results with which a replaced leader would mislead a consumer.
+// withdrawDoubtful replaces the results with which a replaced leader, or a follower that lags, would mislead a consumer.
 func (a *brokerAPI) withdrawDoubtful(r *network.Request, b barrier, result *replica.FetchResult) {
 	for i := range result.Partitions {
 		f := &result.Partitions[i]
+		outOfRange, isOutOfRange := errors.AsType[*partitionstate.OffsetOutOfRangeError](f.Err)
+		// The consumer would wait here while the next leader gets new records. Committed records are the same there.
+		mustMove := f.Records.Length == 0 && a.mustRedirect(r, f.Topic, f.Partition)
+		if !isOutOfRange && !f.HasDiverging && !mustMove {
+			continue
+		}
+		p, exists := b.image.Partition(f.Topic, f.Partition)
+		isFollower := exists && p.Leader >= 0 && p.Leader != a.ID
+		isDeleted := isOutOfRange && outOfRange.Requested < outOfRange.LogStart
 		switch {
-		case f.HasDiverging || errors.Is(f.Err, partitionstate.ErrOffsetOutOfRange):
+		case isFollower:
+			// A follower can confirm no leadership. It needs none for deleted records, because a leader has set its log start.
+			if mustMove || !isDeleted {
+				f.Withdraw(errMayBeReplaced)
+			}
+			// After either error, franz-go would stay with the follower for 30 minutes, unless it is sent to another replica.
+			f.PreferredReadReplica = p.Leader
+		case isOutOfRange || f.HasDiverging:
 			b.guard(f.Topic, f.Partition, func() { f.Withdraw(errMayBeReplaced) })
-		case f.Records.Length == 0 && a.mustRedirect(r, f.Topic, f.Partition):
-			// The consumer would wait here while the next leader gets new records. Committed records are the same there.
+		default:
 			f.Withdraw(errMayBeReplaced)
 		}
 	}

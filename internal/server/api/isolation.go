@@ -57,8 +57,7 @@ func (a *brokerAPI) rejectIfIsolated(r *network.Request, flags apiFlags) (resp n
 	if r.SoftwareName == extension.AdminSoftware && isOperator && flags&(byPartition|byCoordinator|sensitive) == 0 {
 		return resp, false
 	}
-	standing = a.Broker.AwaitStanding(r.Context(), r.ConnID)
-	r.StartClock()
+	r.WaitOutsideBuilders(func() { standing = a.Broker.AwaitStanding(r.Context(), r.ConnID) })
 	if isUndecided := !standing.Isolated && !standing.Trusts(r.ConnID); isUndecided {
 		return network.CloseConnection(ErrIsolated), true // the wait was interrupted, which a client can cause
 	}

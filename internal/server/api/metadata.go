@@ -37,10 +37,11 @@ func authorizedOperations(r *network.Request, on security.Resource) int32 {
 func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kmsg.MetadataResponse {
 	resp := req.ResponseKind().(*kmsg.MetadataResponse)
 	if _, wantsCurrent := extension.TagCurrentMetadata.Lookup(&req.UnknownTags); wantsCurrent {
-		if a.Broker.ConfirmMetadata(r.Context()) {
-			extension.TagCurrentMetadata.Set(&resp.UnknownTags, []byte{})
-		}
-		r.StartClock()
+		r.WaitOutsideBuilders(func() {
+			if a.Broker.ConfirmMetadata(r.Context()) {
+				extension.TagCurrentMetadata.Set(&resp.UnknownTags, []byte{})
+			}
+		})
 	}
 	if r.SoftwareName == extension.AdminSoftware && a.Broker.Standing().InDoubt {
 		// Stele's tools are not turned away like applications, so they must learn that another broker is the better choice.

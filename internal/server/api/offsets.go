@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -178,7 +179,15 @@ func (a *brokerAPI) deleteRecords(r *network.Request, req *kmsg.DeleteRecordsReq
 			rejections = append(rejections, err)
 		}
 	}
+	barrier := a.newBarrier()
 	deleted := a.Replicas.DeleteRecords(r.Context(), time.Duration(req.TimeoutMillis)*time.Millisecond, wanted)
+	for i := range deleted {
+		// A replaced leader would call an offset out of range that its successor has committed.
+		if result := &deleted[i]; errors.Is(result.Err, partitionstate.ErrOffsetOutOfRange) {
+			barrier.guard(result.Topic, result.Partition, func() { result.Err = errMayBeReplaced })
+		}
+	}
+	barrier.await(r)
 	resp := req.ResponseKind().(*kmsg.DeleteRecordsResponse)
 	for i := range req.Topics {
 		out := kmsg.NewDeleteRecordsResponseTopic()

@@ -67,7 +67,7 @@ func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
 	}
 	return network.Later(delayed.Done(), func() network.Response {
 		results := delayed.Results()
-		confirmSequenceErrors(r, barrier, slots, results)
+		a.confirmFatalErrors(r, barrier, slots, results)
 		resp := a.produceResponse(r, req, slots, results)
 		throttle := delayed.Throttle().Truncate(time.Millisecond)
 		resp.ThrottleMillis = int32(throttle / time.Millisecond)
@@ -83,17 +83,22 @@ func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
 	})
 }
 
-// confirmSequenceErrors keeps a replaced leader from rejecting a producer for a gap that its successor has filled. That error
-// is fatal to librdkafka.
-func confirmSequenceErrors(r *network.Request, b barrier, slots []produceSlot, results []replica.ProduceResult) {
+// confirmFatalErrors keeps a broker with outdated metadata from ending a producer. A replaced leader would report a gap in the
+// sequence that its successor has filled, and a broker that has missed a promotion would call the topic read-only.
+func (a *brokerAPI) confirmFatalErrors(r *network.Request, b barrier, slots []produceSlot, results []replica.ProduceResult) {
+	mirrors := a.Broker.NewMirrorCheck()
 	for i := range slots {
 		slot := &slots[i]
 		if slot.pending < 0 || results[slot.pending].Err == nil {
 			continue
 		}
-		code := errorCode(results[slot.pending].Err)
-		if code == kerr.OutOfOrderSequenceNumber.Code || code == kerr.UnknownProducerID.Code {
-			b.guard(slot.topic, slot.partition, func() { slot.err, slot.pending = errMayBeReplaced, -1 })
+		err := results[slot.pending].Err
+		withdraw := func() { slot.err, slot.pending = errMayBeReplaced, -1 }
+		switch code := errorCode(err); {
+		case code == kerr.OutOfOrderSequenceNumber.Code, code == kerr.UnknownProducerID.Code:
+			b.guard(slot.topic, slot.partition, withdraw)
+		case errors.Is(err, partitionstate.ErrReadOnlyMirror) && !mirrors.Confirms(r.Context(), slot.topic):
+			withdraw()
 		}
 	}
 	b.await(r)

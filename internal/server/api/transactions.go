@@ -171,15 +171,22 @@ func (a *brokerAPI) addToTransaction(
 		return out
 	}
 	image, bad := a.image(), false
+	mirrors, mayBePromoted := a.Broker.NewMirrorCheck(), false
 	each(func(topic string, partition int32) int16 {
 		add.Partitions = append(add.Partitions, kafka.TopicPartition{Topic: topic, Partition: partition})
 		err := a.mayAdd(r, image, client, topic, partition)
 		if err == nil {
 			return kerr.OperationNotAttempted.Code
 		}
+		if err == kerr.PolicyViolation && !mirrors.Confirms(r.Context(), topic) {
+			mayBePromoted = true
+		}
 		bad = true
 		return err.Code
 	})
+	if mayBePromoted {
+		all(kerr.NotCoordinator.Code)
+	}
 	if bad {
 		return out
 	}

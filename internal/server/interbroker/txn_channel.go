@@ -465,8 +465,14 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 		waiting.Go(func() {
 			select {
 			case <-delayed.Done():
+				mirrors := c.broker.NewMirrorCheck()
 				for n, result := range delayed.Results() {
 					at := keysOf[v2][n]
+					topic := markers[at.marker].Partitions[at.partition].Topic
+					if errors.Is(result.Err, partitionstate.ErrReadOnlyMirror) && !mirrors.Confirms(ctx, topic) {
+						// The coordinator gives up a marker for a mirror. After a promotion, the transaction would stay open.
+						result.Err = kerr.NotLeaderForPartition
+					}
 					errs[at.marker][at.partition] = result.Err
 				}
 			case <-ctx.Done():

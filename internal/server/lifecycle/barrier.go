@@ -141,6 +141,29 @@ func (b *Broker) ConfirmMetadata(ctx context.Context) bool {
 	}
 }
 
+// MirrorCheck confirms for one request that topics are read-only mirrors, before the request is rejected for that reason.
+//
+// No client retries that rejection, and a broker that lags or is cut off may have missed a promotion. Only the controller can
+// rule that out, because a promotion need not elect another broker.
+type MirrorCheck struct {
+	broker           *Broker
+	asked, isCurrent bool
+}
+
+// NewMirrorCheck returns a check for a request that has already arrived. It is not safe for concurrent use.
+func (b *Broker) NewMirrorCheck() MirrorCheck { return MirrorCheck{broker: b} }
+
+// Confirms reports whether a topic was still a read-only mirror after the request had arrived. The first call waits like
+// ConfirmMetadata.
+func (c *MirrorCheck) Confirms(ctx context.Context, topic string) bool {
+	if !c.asked {
+		c.asked, c.isCurrent = true, c.broker.ConfirmMetadata(ctx)
+	}
+	image := c.broker.Image()
+	t, exists := image.Topic(topic)
+	return c.isCurrent && exists && image.MirroredTopic(t.ID).ReadOnly()
+}
+
 // barrier is one call of ConfirmLeadership. It has the first round whose response counts, for each node that it has asked.
 type barrier struct {
 	broker    *Broker

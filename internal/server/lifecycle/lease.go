@@ -98,7 +98,7 @@ func (l *lease) tick(image *metadata.Image, targets map[int32]*target) (needsAll
 	for _, id := range slices.Sorted(maps.Keys(targets)) {
 		t := targets[id]
 		t.doubted++
-		if next.Overruled || t.vouches(image) {
+		if t.vouches(image, unheard >= doubtAfter) || next.Overruled {
 			t.doubted = 0
 		}
 		// Either the controller or that broker can show that it has replaced nobody.
@@ -106,8 +106,9 @@ func (l *lease) tick(image *metadata.Image, targets map[int32]*target) (needsAll
 		if withoutEvidence >= lapseAfter {
 			next.Rivals = append(next.Rivals, id)
 		}
-		// A fenced broker may have been down for weeks. It puts only the partitions in doubt that it could lead.
-		if !t.fenced {
+		// A fenced broker may have been down for weeks. It puts only the partitions in doubt that it could lead, unless it
+		// shows that it is back, and that the cluster goes on without this broker.
+		if !t.fenced || t.hasController {
 			next.InDoubt = next.InDoubt || withoutEvidence >= doubtAfter
 			next.Isolated = next.Isolated || withoutEvidence >= lapseAfter
 		}
@@ -117,8 +118,11 @@ func (l *lease) tick(image *metadata.Image, targets map[int32]*target) (needsAll
 }
 
 // vouches reports whether the broker has shown since the last tick that it knows no metadata which matters and image lacks.
-func (t *target) vouches(image *metadata.Image) bool {
-	if t.exited.Load() {
+func (t *target) vouches(image *metadata.Image, isControllerSilent bool) bool {
+	if !isControllerSilent {
+		t.hasController, t.settledAt = false, 0
+	}
+	if t.foundDown.Swap(false) {
 		return true
 	}
 	reply, round := t.pings.latest()
@@ -127,12 +131,20 @@ func (t *target) vouches(image *metadata.Image) bool {
 	if !isNew {
 		return false
 	}
-	if reply.BrokerEpoch < 0 {
-		// Apache Kafka says only how much metadata it has. Controllers that fail together leave their brokers at slightly
-		// different offsets, which must not stop the traffic.
+	if reply.BrokerEpoch >= 0 {
+		t.hasController = reply.CurrentAt > image.Offset()
+		return knowsElectionsOf(image, t.id, reply) && !t.hasController
+	}
+	// Apache Kafka and Stele 0.1.0 say only how much metadata they have. Controllers that fail together leave their brokers at
+	// slightly different offsets, which must not stop the traffic. But an offset that still grows needs a live controller.
+	if t.settledAt == 0 {
+		if isControllerSilent {
+			t.settledAt = reply.ElectedAt
+		}
 		return true
 	}
-	return knowsElectionsOf(image, t.id, reply) && reply.CurrentAt <= image.Offset()
+	t.hasController = reply.ElectedAt > max(t.settledAt, image.Offset())
+	return !t.hasController
 }
 
 // publish replaces the Standing if next differs from it.

@@ -63,8 +63,9 @@ type target struct {
 	// configuration. A response of an Apache Kafka broker clears it, because a garbage collector may pause that for seconds.
 	reached atomic.Bool
 	failing atomic.Bool // the last ping has failed
-	// exited is set from when the broker has closed its connections and refuses a new one, until it runs again.
-	exited atomic.Bool
+	// foundDown is set by each ping that shows that the broker serves nothing: it has closed its connections and refuses a new
+	// one, or has not read the metadata log since its start. Each tick clears it, because the broker may return behind a cut.
+	foundDown atomic.Bool
 
 	// The fields below are owned by pinger.run.
 	reported bool // at the last tick
@@ -72,6 +73,10 @@ type target struct {
 	// that response.
 	doubted   int
 	vouchedIn uint64
+	// hasController is set if the last response came with newer metadata from a live controller.
+	hasController bool
+	// settledAt is, for a broker that reports only its metadata offset, the first offset since the doubt began; otherwise 0.
+	settledAt int64
 }
 
 type patience struct {
@@ -226,7 +231,7 @@ func (p *pinger) pingOnce(ctx context.Context, link *pingLink, t *target) error 
 	if err != nil {
 		t.failing.Store(true)
 		if errors.Is(err, syscall.ECONNREFUSED) && !link.wasInterrupted() {
-			t.exited.Store(true)
+			t.foundDown.Store(true)
 		}
 		if t.isBlocked(err) {
 			t.reached.Store(true)
@@ -238,10 +243,10 @@ func (p *pinger) pingOnce(ctx context.Context, link *pingLink, t *target) error 
 	t.reached.Store(extension.AcknowledgesBroker(versions))
 	reply := extension.PingReplyOf(versions)
 	t.failing.Store(reply == nil)
+	t.foundDown.Store(reply == nil)
 	if reply == nil {
 		return errStillStarting
 	}
-	t.exited.Store(false)
 	t.pings.finish(round, reply)
 	return nil
 }

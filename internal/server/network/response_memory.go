@@ -54,6 +54,15 @@ func (r *Request) LeaveBuilders() {
 	r.builder = nil
 }
 
+// WaitOutsideBuilders lets other requests of the API build their responses while wait runs. Unlike after LeaveBuilders, the
+// request then queues for its turn again, so the handler may go on to build a large response.
+func (r *Request) WaitOutsideBuilders(wait func()) {
+	r.builder.Release()
+	wait()
+	_ = r.builder.Take(r.Context(), 1, r.conn.checkPeer) // fails only if the client has gone, and then no response is sent
+	r.StartClock()
+}
+
 // Reserve charges the element of a response that part points to. If it returns false, the handler must return; its
 // response is discarded. Handlers that describe each entry of the request call it for every element, since entries can
 // repeat. The response of a handler that never calls it is charged as a whole.

@@ -47,7 +47,7 @@ func TestAReplacedNodeGivesNoAnswerThatMovesOrStopsAClient(t *testing.T) {
 				c.Must(c.connect(c.victim).produce("orders", partition, -1, idempotent, "first"))
 				c.connect(c.victim).initProducer(&id)
 				var opened []conn
-				for range 9 {
+				for range 10 {
 					opened = append(opened, c.connect(c.victim))
 				}
 
@@ -70,6 +70,7 @@ func TestAReplacedNodeGivesNoAnswerThatMovesOrStopsAClient(t *testing.T) {
 					"the end of the new epoch":    func(n conn) (any, error) { return n.endOfEpoch(partition, 1) },
 					"the committed offset":        func(n conn) (any, error) { return n.committed(group) },
 					"the rightful producer":       func(n conn) (any, error) { return nil, n.addPartition(transactional, 0) },
+					"DeleteRecords up to the end": func(n conn) (any, error) { return nil, n.deleteRecords(partition, end) },
 					"the next sequence number": func(n conn) (any, error) {
 						return nil, n.produce("orders", partition, -1, idempotent, "third")
 					},
@@ -166,6 +167,29 @@ func TestASoleSurvivorWhosePeersHaveExitedServesItsRecords(t *testing.T) {
 		}
 		end, err := n.listOffset("orders", partition, latest)
 		expectRetry(t, "the latest offset, which a peer may have raised before it exited", end, err)
+	})
+}
+
+func TestASurvivorWhosePeersReturnBehindACutTurnsClientsAway(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		peers := c.others(c.victim)
+		for _, id := range peers {
+			c.Kill(id)
+		}
+		time.Sleep(20 * time.Second)
+		c.cutOff(c.victim)
+		var starting sync.WaitGroup
+		for _, id := range peers {
+			starting.Go(func() {
+				if err := c.Start(id); err != nil {
+					t.Errorf("want node %d to start, got %v", id, err)
+				}
+			})
+		}
+		starting.Wait()
+		time.Sleep(maxPause)
+		_, err := c.dial(c.victim, java)
+		expectRetry(t, "a connection to the former survivor", nil, err)
 	})
 }
 

@@ -206,6 +206,18 @@ func (n conn) endOfEpoch(partition, epoch int32) (int64, error) {
 	return resp.Topics[0].Partitions[0].EndOffset, kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
 }
 
+func (n conn) deleteRecords(partition int32, offset int64) error {
+	resp, err := send[*kmsg.DeleteRecordsResponse](n, &kmsg.DeleteRecordsRequest{
+		Version: 2, TimeoutMillis: 10_000, Topics: []kmsg.DeleteRecordsRequestTopic{
+			{Topic: "orders", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: partition, Offset: offset}}},
+		},
+	})
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
+}
+
 func (n conn) committed(group string) (int64, error) {
 	resp, err := send[*kmsg.OffsetFetchResponse](n, &kmsg.OffsetFetchRequest{
 		Version: 7, Group: group, Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "orders", Partitions: []int32{0}}},
@@ -257,9 +269,13 @@ func (n conn) initProducer(id *string) producer {
 
 // addPartition uses the transaction protocol from before KIP-890.
 func (n conn) addPartition(p producer, partition int32) error {
+	return n.addPartitionOf("orders", p, partition)
+}
+
+func (n conn) addPartitionOf(topic string, p producer, partition int32) error {
 	resp, err := send[*kmsg.AddPartitionsToTxnResponse](n, &kmsg.AddPartitionsToTxnRequest{
 		Version: 3, TransactionalID: *p.transactionalID, ProducerID: p.ID, ProducerEpoch: p.Epoch,
-		Topics: []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "orders", Partitions: []int32{partition}}},
+		Topics: []kmsg.AddPartitionsToTxnRequestTopic{{Topic: topic, Partitions: []int32{partition}}},
 	})
 	if err != nil {
 		return err
