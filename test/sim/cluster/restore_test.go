@@ -172,11 +172,16 @@ func (r *recovery) choosePoint() (o restore.Options, err error) {
 	if len(candidates) == 0 {
 		return o, errors.New("the store has no complete restore point")
 	}
+	isAfterFaults := func(p *storedPoint) bool { return !p.at.latest.Before(r.loadBegan.Add(faultTime)) }
 	r.point = candidates[len(candidates)-1]
-	if !r.shortHistory && r.rng.IntN(2) == 0 {
+	if !r.shortHistory && r.rng.IntN(3) > 0 {
+		// Few points are complete during the faults, so a choice among all points would hardly ever take one.
+		if duringFaults := slices.DeleteFunc(slices.Clone(candidates), isAfterFaults); len(duringFaults) > 0 {
+			candidates = duringFaults
+		}
 		r.point = pick(r.rng, candidates...)
 	}
-	if r.point.at.latest.Before(r.loadBegan.Add(faultTime)) {
+	if !isAfterFaults(r.point) {
 		r.coverage.hit("backup: restores to a point during the faults")
 	}
 	if r.point.ID != listed[len(listed)-1].ID {
