@@ -291,7 +291,7 @@ func (p *producer) produce(ctx context.Context, partition, records int) {
 		case errors.Is(err, kerr.NotLeaderForPartition), errors.Is(err, kerr.UnknownTopicOrPartition),
 			errors.Is(err, kerr.UnknownTopicID),
 			errors.Is(err, kerr.FencedLeaderEpoch), errors.Is(err, kerr.KafkaStorageError),
-			errors.Is(err, kerr.LeaderNotAvailable):
+			errors.Is(err, kerr.LeaderNotAvailable), p.isRejectedAtOldSite(err):
 			p.stale = true
 		case errors.Is(err, kerr.OutOfOrderSequenceNumber), errors.Is(err, kerr.UnknownProducerID),
 			errors.Is(err, kerr.InvalidProducerEpoch):
@@ -308,6 +308,12 @@ func (p *producer) produce(ctx context.Context, partition, records int) {
 			return
 		}
 	}
+}
+
+// isRejectedAtOldSite reports whether err is how the old site of a switchover, whose topics have become mirrors, rejects a client
+// that it does not turn away. Such clients keep trying, to show that no write succeeds there.
+func (c *client) isRejectedAtOldSite(err error) bool {
+	return c.w.isOldSite.Load() && c.software == "" && errors.Is(err, kerr.PolicyViolation)
 }
 
 // consumer reads one topic from the start and commits its position.

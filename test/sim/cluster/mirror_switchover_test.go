@@ -42,6 +42,8 @@ func (f *failover) switchOver() error {
 	}
 	options := adminmirror.SwitchoverOptions{Source: f.source.connectAsOperator, Reverse: adminmirror.MirrorSpec{Name: linkName}}
 	options.Reverse.Bootstrap = f.target.bootstrapServers()
+	f.source.isOldSite.Store(true)
+	defer f.source.isOldSite.Store(false)
 	interruptions := f.rng.IntN(5)
 	err := f.await("the switchover has succeeded", func() error {
 		_, err := operate(f.target, func(ctx context.Context, c *kgo.Client) (any, error) {

@@ -65,6 +65,9 @@ type world struct {
 	clockStepped    time.Time
 	skews           map[*process][]skewPeriod
 	losses          []loss
+
+	// isOldSite is set while a switchover moves the applications away from this cluster.
+	isOldSite atomic.Bool
 }
 
 const hostCount = 4

@@ -139,7 +139,7 @@ func (p *writer) retry(
 			resp, err := p.request(ctx, node, 6*time.Second, req)
 			if err == nil {
 				err = kerr.ErrorForCode(code(resp))
-				if !kerr.IsRetriable(err) && !errors.Is(err, kerr.ConcurrentTransactions) {
+				if !kerr.IsRetriable(err) && !errors.Is(err, kerr.ConcurrentTransactions) && !p.isRejectedAtOldSite(err) {
 					return err
 				}
 			}
