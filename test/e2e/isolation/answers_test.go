@@ -260,6 +260,33 @@ func TestBrokersWithoutAControllerServeEverything(t *testing.T) {
 	})
 }
 
+func TestABrokerThatStartsWithoutAControllerIsolatesNoOtherBroker(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		c.filter(simnet.Drop, c.IDs, c.IDs, controllerPort)
+		c.Node(c.victim).Host.Disconnect(true) // the others see no orderly close
+		c.Kill(c.victim)
+		var starting sync.WaitGroup
+		defer starting.Wait()
+		starting.Go(func() { _ = c.Start(c.victim) }) // it cannot become ready
+		time.Sleep(25 * time.Second)
+		if _, err := c.dial(c.bystander, java); err != nil {
+			t.Errorf("want another broker to accept a connection, got %v", err)
+		}
+	})
+}
+
+func TestAnIsolatedNodeGivesToolsNoOutdatedListOfGroups(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		c.cutOff(c.victim)
+		time.Sleep(20 * time.Second)
+		tool, err := c.dial(c.victim, extension.AdminSoftware)
+		c.Must(err)
+		resp, err := send[*kmsg.ListGroupsResponse](tool, &kmsg.ListGroupsRequest{Version: 4})
+		c.Must(err)
+		expectRetry(t, "ListGroups", resp.Groups, kerr.ErrorForCode(resp.ErrorCode))
+	})
+}
+
 func TestAChangeOfControllerTurnsNoClientAway(t *testing.T) {
 	for name, fail := range map[string]func(*cluster){
 		"it exits":       func(c *cluster) { c.Kill(c.controller) },
