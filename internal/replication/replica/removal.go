@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sort"
 
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
@@ -110,7 +111,15 @@ func (p *Partition) refetchUnconfirmed(q FollowQuery, a *Followed) {
 	hasUncommittedTail := q.FetchOffset == pos.End && pos.End > committed
 	// Deleted offsets do not matter. Offsets that the leader has not committed would be fetched again and again.
 	leaderHasCommitted := a.LogStart < pos.End && pos.End <= a.HighWatermark
-	if hasUncommittedTail && leaderHasCommitted {
+	if !hasUncommittedTail || !leaderHasCommitted {
+		return
+	}
+	// A transaction is compacted only once its marker is committed, even if that marker lies above the checkpointed high
+	// watermark. A truncation of the marker would make the follower copy its whole log again.
+	if from := committed; l.CompactionReliedOn(from) {
+		committed += int64(sort.Search(int(pos.End-from), func(i int) bool { return !l.CompactionReliedOn(from + int64(i)) }))
+	}
+	if committed < pos.End {
 		a.Records, a.Diverging = nil, true
 		a.DivergingEpoch = partitionstate.OffsetAndEpoch{Epoch: q.LastFetchedEpoch, Offset: committed}
 	}
