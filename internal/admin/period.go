@@ -2,8 +2,6 @@ package admin
 
 import (
 	"fmt"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -39,21 +37,12 @@ func ParsePeriod(since, until string, now time.Time) (p nodehistory.Period, err 
 	return p, nil
 }
 
-// ParseDuration is like time.ParseDuration, but also reads a whole number of days of 24 hours, such as 7d.
-func ParseDuration(text string) (time.Duration, error) {
-	number, isDays := strings.CutSuffix(text, "d")
-	if days, err := strconv.ParseUint(number, 10, 16); isDays && err == nil {
-		return time.Duration(days) * 24 * time.Hour, nil
-	}
-	return time.ParseDuration(text)
-}
-
 // parsePastTime reads one end of a period, and returns it in UTC. A time of day is its first occurrence after earliest.
 func parsePastTime(text string, now, earliest time.Time) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
 	}
-	if age, err := ParseDuration(text); err == nil && age >= 0 {
+	if age, err := humanize.ParseDuration(text); err == nil && age >= 0 {
 		return now.Add(-age).UTC(), nil
 	}
 	if at, ok := parseDate(text, now.Location()); ok {

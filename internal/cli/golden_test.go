@@ -96,6 +96,7 @@ var (
 	loopback    = regexp.MustCompile(`127\.0\.0\.1:\d+`)
 	timestamp   = regexp.MustCompile(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z`)
 	day         = regexp.MustCompile(`(expire on|valid until) \d{4}-\d\d-\d\d`)
+	period      = regexp.MustCompile(`(none in| ) \d+s\b`)
 	clientFile  = regexp.MustCompile(`--command-config \S+`)
 	columnGap   = regexp.MustCompile(`(\S)  +`)
 )
@@ -108,6 +109,7 @@ func (s *session) normalize(text string) string {
 	text = randomID.ReplaceAllString(text, "${1}ID${2}")
 	text = loopback.ReplaceAllString(text, "HOST:PORT")
 	text = timestamp.ReplaceAllString(text, "TIME")
+	text = period.ReplaceAllString(text, "$1 PERIOD")
 	text = day.ReplaceAllString(text, "$1 DAY")
 	var aligned bytes.Buffer
 	w := tabwriter.NewWriter(&aligned, 0, 4, 2, ' ', 0)
@@ -184,7 +186,7 @@ func recordSession(t *testing.T, all *transcript.Files) {
 }
 
 func (s *session) recordApply() {
-	const text = "topics: {refunds: {partitions: 2}}\napplications: {shop: {writes: [refunds], passwordEnv: SHOP_PASSWORD}}"
+	const text = "topics: {refunds: {partitions: 2}}\napplications: {shop: {writes: [refunds], maxSilence: 1h, passwordEnv: SHOP_PASSWORD}}"
 	s.t.Setenv("SHOP_PASSWORD", "secret")
 	if err := os.WriteFile(filepath.Join(s.dir, "cluster.yaml"), []byte(text), 0o600); err != nil {
 		s.t.Fatal(err)
@@ -192,6 +194,8 @@ func (s *session) recordApply() {
 	s.record("apply DIR/cluster.yaml --dry-run")
 	s.record("apply DIR/cluster.yaml")
 	s.record("apply DIR/cluster.yaml --check --output json")
+	s.record("status")
+	s.record("status shop")
 }
 
 func (s *session) recordNotifications() {

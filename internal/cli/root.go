@@ -32,6 +32,7 @@ import (
 	"github.com/stelelog/stele/internal/cli/profile"
 	"github.com/stelelog/stele/internal/cli/records"
 	"github.com/stelelog/stele/internal/cli/serve"
+	"github.com/stelelog/stele/internal/cli/status"
 	"github.com/stelelog/stele/internal/cli/topics"
 	"github.com/stelelog/stele/internal/cli/transactions"
 )
@@ -122,7 +123,7 @@ func addCommands(e *command.Env, root *cobra.Command) {
 		serve.NewInitCommand(e), serve.NewCommand(e), serve.NewDevCommand(e, newRoot), serve.NewTempCommand(e),
 		serve.NewReadyCommand(e), serve.NewStorageCommand(e), serve.NewCompatCommand(e), serve.NewPodCommand(e))
 	addGroup("Find out what is wrong",
-		doctor.NewCommand(e), doctor.NewNotifyCommand(e), doctor.NewEventsCommand(e), clients.NewCommand(e),
+		status.NewCommand(e), doctor.NewCommand(e), doctor.NewNotifyCommand(e), doctor.NewEventsCommand(e), clients.NewCommand(e),
 		transactions.NewCommand(e), doctor.NewDebugCommand(e))
 	addGroup("Manage the cluster",
 		apply.NewCommand(e), brokers.NewClusterCommand(e), topics.NewConfigCommand(e), brokers.NewCommand(e),

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/payload"
@@ -51,6 +52,7 @@ var templates = sync.OnceValue(func() *template.Template {
 		"time":   timeText, "seconds": secondsText, "prose": prose, "name": payload.Printable,
 		"rate": rateText, "byteRate": byteRateText, "latency": latencyText, "user": userName,
 		"topicURL": topicURL, "partitionURL": partitionURL, "groupURL": groupURL, "backedUpUntil": backedUpUntilText,
+		"dashed": dashed, "concat": slices.Concat[[]string], "isPrefix": func(item string) bool { return strings.HasSuffix(item, "*") },
 		"has":    slices.Contains[[]int32],
 		"ids":    func(ids []int32) string { return dashed(strings.ReplaceAll(humanize.IDs(ids), ",", ", ")) },
 		"list":   func(values ...any) []any { return values },
@@ -64,6 +66,9 @@ var templates = sync.OnceValue(func() *template.Template {
 var tones = map[string]string{
 	"Stable": "good", "online": "good", "leader": "good", "CompleteCommit": "good", "committed": "good",
 	"elected": "good", rules.FindingFine: "good",
+
+	string(applications.Fine): "good", string(applications.Unknown): "info", string(applications.Warned): "warning",
+	string(applications.Silent): "warning", string(applications.Delayed): "warning", string(applications.Failing): "critical",
 
 	"Ongoing": "info", rules.FindingBehind: "info", rules.FindingAheadOfMirror: "info",
 

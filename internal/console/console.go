@@ -115,6 +115,7 @@ func (h *Handler) routes() *http.ServeMux {
 		"/":                              func(*request) error { return notFound("there is no such page") },
 		"GET /{$}":                       overviewPage,
 		"GET /activity/{chart}":          activityChart,
+		"GET /applications/{name}":       applicationPage,
 		"GET /brokers/{id}":              brokerPage,
 		"GET /clients":                   clientsPage,
 		"GET /client":                    clientPage,

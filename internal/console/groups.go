@@ -25,8 +25,9 @@ type groupRow struct {
 // add includes a group's commits in one topic, or in all if topic is empty.
 func (row *groupRow) add(lag groups.GroupLag, topic string) {
 	row.Lag = 0
-	for _, p := range slices.Concat(lag.Partitions, lag.Unassigned) {
-		if topic != "" && p.Topic != topic {
+	for _, p := range lag.All() {
+		isOtherTopic := topic != "" && p.Topic != topic
+		if isOtherTopic || p.Ignored {
 			continue
 		}
 		row.Partitions, row.Lag, row.LagTime = row.Partitions+1, addKnown(row.Lag, p.Lag), longer(row.LagTime, p.LagTime)

@@ -193,7 +193,8 @@ var notices = map[string]string{
 // parentSections has the item of the navigation for the pages that have none of their own. "" is the overview.
 var parentSections = map[string]string{
 	"group": "groups", "create-topic": "topics", "deleted-topics": "topics", "client": "clients", "brokers": "",
-	"user": "users", "create-user": "users", "add-acls": "acls",
+	"applications": "",
+	"user":         "users", "create-user": "users", "add-acls": "acls",
 }
 
 // render responds with a template inside the layout.

@@ -291,21 +291,28 @@ func (r *Runtime) Stats(ctx context.Context) (sum group.Stats, loaded int) {
 	return sum, loaded
 }
 
-// Commits returns up to limit offsets of the loaded shards, and the number of omitted ones; see group.Shard.Commits.
-func (r *Runtime) Commits(ctx context.Context, limit int) (commits []group.Commit, omitted int) {
+// Reading returns which partitions a group should read; see group.Shard.Reading.
+func (r *Runtime) Reading(ctx context.Context, groupID string) (extension.GroupReading, error) {
+	return readShardOf(ctx, r.host, groupID, func(s *group.Shard, now time.Time) extension.GroupReading {
+		return s.Reading(now, groupID)
+	})
+}
+
+// Positions returns up to limit positions of the loaded shards, and the number of omitted ones; see group.Shard.Positions.
+func (r *Runtime) Positions(ctx context.Context, limit int) (positions []group.Position, omitted int) {
 	type part struct {
-		commits []group.Commit
-		omitted int
+		positions []group.Position
+		omitted   int
 	}
 	for _, one := range r.all() {
-		left := limit - len(commits)
-		p, _ := read(ctx, one, func(s *group.Shard, _ time.Time) (p part) { // an unavailable shard has none
-			p.commits, p.omitted = s.Commits(left)
+		left := limit - len(positions)
+		p, _ := read(ctx, one, func(s *group.Shard, now time.Time) (p part) { // an unavailable shard has none
+			p.positions, p.omitted = s.Positions(now, left)
 			return p
 		})
-		commits, omitted = append(commits, p.commits...), omitted+p.omitted
+		positions, omitted = append(positions, p.positions...), omitted+p.omitted
 	}
-	return commits, omitted
+	return positions, omitted
 }
 
 // DeleteGroup deletes one group.

@@ -70,6 +70,9 @@ func (d *Delta) replayConfig(r *ConfigRecord) {
 		values = values.Set(r.Name, *r.Value)
 	}
 	d.Configs[resource] = true
+	if name, isApplication := config.ApplicationOf(r.Name); isApplication && resource == (ConfigResource{Type: ResourceBroker}) {
+		i.applications = withApplication(i.applications, name, r.Value)
+	}
 	if values.Len() == 0 {
 		i.deleteConfigs(resource)
 		return

@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/quota"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Image is the immutable cluster metadata at one offset of the metadata log. It is built from persistent maps, so a
@@ -25,6 +26,8 @@ type Image struct {
 	// deletedTopics has no ID that topicNames has.
 	deletedTopics Map[kafka.UUID, *DeletedTopic]
 	configs       Map[ConfigResource, Map[string, string]]
+	// applications is derived from configs.
+	applications extension.Applications
 	// configOwners has only keys of configs.
 	configOwners Map[ConfigResource, fair.Owner]
 	quotas       Map[string, *ClientQuota]

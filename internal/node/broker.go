@@ -143,7 +143,7 @@ func (b *brokerPart) start() error {
 	b.startClientMetrics()
 	b.startMirrorLinks()
 	b.openWatcher()
-	b.lag = interbroker.NewLagMonitor(b.lifecycle, b.config.InterBrokerListener(), b.groups.Commits)
+	b.lag = interbroker.NewLagMonitor(b.lifecycle, b.config.InterBrokerListener(), b.groups.Positions)
 	b.onStop(b.lag.Close)
 	b.image.Store(new(b.lifecycle.Image))
 	b.controller.observe.Store(new(b.lifecycle.Observed))
@@ -371,8 +371,11 @@ func (b *brokerPart) serveClients() {
 		Ledger:     b.ledger, Logger: b.logger, LogLevel: b.opts.LogLevel,
 		CheckSecurity: b.security.checkSecurityChange, Status: b.addStatus, ClientMetrics: b.clientMetrics,
 		Activity: b.server.Activity, Health: func() activity.Health { return b.activity.Health(time.Now()) },
+		LastWrites: func() ([]activity.LastWrite, time.Duration) { return b.activity.LastWrites(time.Now()) },
 	})
 	b.runUntilStop(b.watcher.KeepSaved)
+	b.loadArrivals()
+	b.runUntilStop(b.keepArrivalsSaved)
 	b.stopWatching = b.runUntilStop(b.watcher.Run)
 	b.watchActivity()
 	// An operator who has turned off the lag metrics wants to save the cost of measuring.

@@ -40,7 +40,10 @@ func (b *brokerPart) openWatcher() {
 		Broker: b.id, ClusterID: b.data.ClusterID, Interval: b.config.Duration(config.DoctorIntervalMs),
 		Collect: b.collectSnapshot, Peers: b.otherBrokers, Exchange: exchange,
 		Receivers: func() []notify.Receiver {
-			return notify.Receivers(lifecycle.Settings(b.lifecycle.Image(), b.config, b.id))
+			return notify.Receivers(lifecycle.Layers(b.lifecycle.Image(), b.config, b.id))
+		},
+		ClusterName: func() string {
+			return lifecycle.Settings(b.lifecycle.Image(), b.config, b.id).String(config.ClusterName)
 		},
 		Sender: notify.Sender{Dial: b.opts.Dial},
 		FS:     b.fs, Dir: b.data.MetadataDir, Ledger: b.ledger, Logger: b.logger,

@@ -7,11 +7,11 @@ applications:
     reads: [transfers]
     writes: [ledger]
   totals:
+    kind: streams
     reads: [orders]
     writes: [totals]
-    owns: [totals-*]
-    transactionalIds: [totals-*]
   worker:
+    kind: share
     reads: [jobs]
     groups: [workers]
   deployment:

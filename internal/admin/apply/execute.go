@@ -8,16 +8,21 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/admin/desired"
 	"github.com/stelelog/stele/internal/admin/topics"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/acl"
 )
 
@@ -59,7 +64,7 @@ func (x *Executor) selected(kind desired.Kind, actions ...desired.Action) []desi
 }
 
 // steps orders the changes so that an interruption does no harm. New topics get the new defaults, a user can log in
-// only once its topics, quotas and ACLs exist, and new access is granted before old access is revoked.
+// only once its topics, quotas, entry and ACLs exist, and new access is granted before old access is revoked.
 func (x *Executor) steps() (steps []step) {
 	add := func(send sendFunc, changes []desired.Change) {
 		for _, group := range humanize.GroupBy(changes, func(c desired.Change) string { return c.Name }) {
@@ -80,6 +85,7 @@ func (x *Executor) steps() (steps []step) {
 	add(x.createTopic, x.selected(desired.OfTopic, desired.Create))
 	add(x.addPartitions, x.selected(desired.OfTopic, desired.Update))
 	add(x.alterQuotas, x.selected(desired.OfQuota))
+	add(x.storeApplication, x.selected(desired.OfApplication))
 	add(withoutValidation(x.alterACLs), x.selected(desired.OfACL, desired.Create))
 	add(withoutValidation(x.setPassword), x.selected(desired.OfUser, desired.Create, desired.Update))
 	// If a user went before its ACLs, a run after an interruption would not know that these ACLs are to be deleted.
@@ -173,6 +179,51 @@ func alterConfigs(changes ...desired.Change) (configs []kadm.AlterConfig) {
 func (x *Executor) alterSettings(ctx context.Context, changes []desired.Change, validateOnly bool) error {
 	target := topics.ConfigTarget{Topic: changes[0].Name, AllBrokers: changes[0].Kind == desired.OfClusterSetting}
 	return topics.AlterConfigs(ctx, x.Client, target, alterConfigs(changes...), validateOnly)
+}
+
+// storeApplication stores or removes the entry of an application.
+func (x *Executor) storeApplication(ctx context.Context, changes []desired.Change, validateOnly bool) error {
+	application := changes[0].Application
+	application.SinceMs = time.Now().UnixMilli()
+	// After an interruption, the next run must still find that the entry is missing.
+	if application.Kind == extension.KindShare && !validateOnly {
+		if err := x.prepareShareGroups(ctx, application); err != nil {
+			return err
+		}
+	}
+	setting := desired.Change{Action: changes[0].Action, Key: config.ApplicationSetting(changes[0].Name), Value: application.StoredValue()}
+	return topics.AlterConfigs(ctx, x.Client, topics.ConfigTarget{AllBrokers: true}, alterConfigs(setting), validateOnly)
+}
+
+// shareGroupSettings give a share consumer what the client files give other consumers. They belong to the group (KIP-932).
+var shareGroupSettings = desired.Settings{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
+
+// prepareShareGroups sets those of shareGroupSettings that an operator has not set, on each group with an exact name.
+func (x *Executor) prepareShareGroups(ctx context.Context, application extension.Application) error {
+	for _, group := range application.Groups {
+		if strings.HasSuffix(group, "*") {
+			continue
+		}
+		target := topics.ConfigTarget{Group: group}
+		configs, err := topics.DescribeConfigs(ctx, x.Client, target)
+		if err != nil {
+			return err
+		}
+		own := settingsFrom(configs, kmsg.ConfigSourceGroupConfig)
+		var missing []desired.Change
+		for _, name := range slices.Sorted(maps.Keys(shareGroupSettings)) {
+			if _, isSet := own[name]; !isSet {
+				missing = append(missing, desired.Change{Key: name, Value: shareGroupSettings[name]})
+			}
+		}
+		if len(missing) == 0 {
+			continue
+		}
+		if err := topics.AlterConfigs(ctx, x.Client, target, alterConfigs(missing...), false); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (x *Executor) createTopic(ctx context.Context, changes []desired.Change, validateOnly bool) error {

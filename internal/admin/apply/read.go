@@ -7,6 +7,7 @@ package apply
 import (
 	"context"
 	"maps"
+	"reflect"
 	"slices"
 	"strconv"
 
@@ -16,10 +17,13 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/desired"
 	"github.com/stelelog/stele/internal/admin/topics"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
 )
@@ -28,7 +32,7 @@ import (
 func Read(ctx context.Context, client *kgo.Client) (*desired.Cluster, error) {
 	cluster := &desired.Cluster{Topics: map[string]desired.Topic{}, Quotas: map[string]desired.Quota{}}
 	type reader func(context.Context, *kgo.Client, *desired.Cluster) error
-	for _, read := range []reader{readTopics, readSettings, readUsers, readACLs, readQuotas} {
+	for _, read := range []reader{readTopics, readSettings, readApplications, readUsers, readACLs, readQuotas} {
 		limited, cancel := context.WithTimeout(ctx, admin.RequestTimeout)
 		err := read(limited, client, cluster)
 		cancel()
@@ -74,7 +78,32 @@ func readTopics(ctx context.Context, client *kgo.Client, cluster *desired.Cluste
 func readSettings(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
 	configs, err := topics.DescribeConfigs(ctx, client, topics.ConfigTarget{AllBrokers: true})
 	cluster.Settings = settingsFrom(configs, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
+	maps.DeleteFunc(cluster.Settings, func(setting, _ string) bool {
+		_, storesApplication := config.ApplicationOf(setting)
+		return storesApplication
+	})
 	return err
+}
+
+// readApplications asks every broker, because any of them may get the request that stores an application. One that does not
+// know applications would reject that request.
+func readApplications(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
+	responses, err := admin.CallBrokers(ctx, client, "list the applications of", call.Applications, call.None{})
+	if err != nil || slices.ContainsFunc(responses.Missing, applications.IsUnsupported) {
+		return err
+	}
+	if err := responses.AllFailed(); err != nil {
+		return err
+	}
+	declared := responses.Values[0]
+	for _, other := range responses.Values[1:] {
+		// If a broker that lags behind were believed, the plan could omit a change that is needed.
+		if !reflect.DeepEqual(other.Applications, declared.Applications) {
+			return admin.Unavailable("the brokers do not agree on the applications yet")
+		}
+	}
+	cluster.StoresApplications, cluster.Applications, cluster.Receivers = true, declared.Applications, declared.Receivers
+	return nil
 }
 
 func settingsFrom(configs []kadm.Config, source kmsg.ConfigSource) desired.Settings {

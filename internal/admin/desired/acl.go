@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -36,14 +37,12 @@ func (p Pattern) String() string {
 	return p.Name
 }
 
-// MatchesAny reports whether one of the patterns selects a name.
-func MatchesAny(patterns []Pattern, name string) bool {
-	return slices.ContainsFunc(patterns, func(p Pattern) bool {
-		if p.IsPrefix {
-			return strings.HasPrefix(name, p.Name)
-		}
-		return p.Name == name || p.Name == wildcard
-	})
+// matches reports whether the pattern selects a name.
+func (p Pattern) matches(name string) bool {
+	if p.IsPrefix {
+		return strings.HasPrefix(name, p.Name)
+	}
+	return p.Name == name || p.Name == wildcard
 }
 
 // ACL is one ACL. Unlike the record in the metadata log, it can be the key of a map.
@@ -63,23 +62,33 @@ var resourceKeys = map[security.ResourceType]string{
 
 func principalOf(user string) string { return "User:" + user }
 
-// acls returns the ACLs that an application needs. READ and WRITE imply DESCRIBE, and WRITE on a topic allows
+// aclsOf returns the ACLs that an application needs. READ and WRITE imply DESCRIBE, and WRITE on a topic allows
 // idempotent writes (KIP-679). Frameworks such as Kafka Streams also read the settings of their topics and groups.
-func (u User) acls() (acls []ACL) {
-	allow := func(kind security.ResourceType, patterns []Pattern, operations ...security.Operation) {
-		for _, pattern := range patterns {
+func aclsOf(a extension.Application) (acls []ACL) {
+	allow := func(kind security.ResourceType, list []string, operations ...security.Operation) {
+		for _, item := range list {
 			for _, operation := range operations {
 				acls = append(acls, ACL{
-					Principal: principalOf(u.Name), Host: wildcard, Type: kind, Pattern: pattern, Operation: operation,
+					Principal: a.Principal(), Host: wildcard, Type: kind, Pattern: parsePattern(item), Operation: operation,
 				})
 			}
 		}
 	}
-	allow(security.Topic, u.Reads, security.Read, security.DescribeConfigs)
-	allow(security.Topic, u.Writes, security.Write, security.DescribeConfigs)
-	allow(security.Topic, u.Owns, security.All)
-	allow(security.Group, u.Groups, security.Read, security.DescribeConfigs)
-	allow(security.TransactionalID, u.TransactionalIDs, security.Write)
+	allow(security.Topic, a.Reads, security.Read, security.DescribeConfigs)
+	allow(security.Topic, a.Writes, security.Write, security.DescribeConfigs)
+	allow(security.Topic, a.Owns, security.All)
+	allow(security.Group, a.Groups, security.Read, security.DescribeConfigs)
+	allow(security.TransactionalID, a.TransactionalIDs, security.Write)
+	switch everything := []string{wildcard}; a.Kind {
+	case extension.KindConnect:
+		// Connect deletes the group of a sink connector whose offsets are reset (KIP-875).
+		allow(security.Group, a.Groups, security.Delete)
+	case extension.KindMonitor:
+		allow(security.Cluster, []string{security.TheCluster.Name}, security.Describe, security.DescribeConfigs)
+		allow(security.Topic, everything, security.Describe, security.DescribeConfigs)
+		allow(security.Group, everything, security.Describe, security.DescribeConfigs)
+		allow(security.TransactionalID, everything, security.Describe)
+	}
 	return acls
 }
 

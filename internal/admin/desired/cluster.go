@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -15,7 +16,12 @@ type Cluster struct {
 	Users    []string         // sorted
 	ACLs     []ACL
 	Quotas   map[string]Quota // by Quota.Name
-	Settings Settings         // without secrets
+	Settings Settings         // without secrets, and without those that store applications
+
+	// StoresApplications is false if a broker runs Apache Kafka or release 0.1.0. The next two fields are then empty.
+	StoresApplications bool
+	Applications       extension.Applications
+	Receivers          []string // the names of the receivers of notifications
 
 	// EnforcesACLs is false if the cluster has no authorizer.
 	EnforcesACLs bool
@@ -55,7 +61,9 @@ func isEssential(setting string) bool {
 	// Every `stele notify add` writes this filter together with a receiver's URL. The URL is a secret that a file does not
 	// describe, so adding a receiver would otherwise cause drift.
 	filtersReceivers := setting == config.NotifyCriticalOnly.Name()
-	return setting == "min.insync.replicas" || securesListener || filtersReceivers ||
+	// One file serves staging, production and the standby, which differ in their names.
+	namesCluster := setting == config.ClusterName.Name()
+	return setting == "min.insync.replicas" || securesListener || filtersReceivers || namesCluster ||
 		config.IsStoreSetting(setting) || isThrottle(setting)
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Action says what a change does.
@@ -28,7 +29,8 @@ const (
 	OfTopic          Kind = "topic" // an Update adds partitions
 	OfTopicSetting   Kind = "topic setting"
 	OfClusterSetting Kind = "cluster setting"
-	OfUser           Kind = "user" // an Update replaces the password
+	OfApplication    Kind = "application" // the entry that the cluster stores
+	OfUser           Kind = "user"        // an Update replaces the password
 	OfACL            Kind = "ACL"
 	OfQuota          Kind = "quota"
 )
@@ -37,7 +39,7 @@ const (
 type Change struct {
 	Action Action `json:"action"`
 	Kind   Kind   `json:"kind"`
-	// Name is that of the topic, user, principal or quota entity. It is "" for a cluster setting.
+	// Name is that of the topic, application, user, principal or quota entity. It is "" for a cluster setting.
 	Name   string `json:"name,omitempty"`
 	Detail string `json:"detail,omitempty"`
 	// Line is 0 for the deletion of something that the file does not mention.
@@ -47,6 +49,8 @@ type Change struct {
 	Key, Value string            `json:"-"` // for a setting or a quota
 	Entity     map[string]string `json:"-"` // for OfQuota
 	ACLs       []ACL             `json:"-"` // for OfACL
+	// Application is set for OfApplication, except in a deletion.
+	Application extension.Application `json:"-"`
 }
 
 // String returns a line of a diff, such as "+ topic orders: 6 partitions".
@@ -56,7 +60,7 @@ func (c Change) String() string {
 	switch c.Kind {
 	case OfTopic, OfTopicSetting:
 		subject = "topic " + c.Name
-	case OfUser:
+	case OfUser, OfApplication:
 		subject += " " + c.Name
 	case OfACL, OfQuota:
 		subject += " of " + c.Name
@@ -98,6 +102,7 @@ func Compare(file *File, cluster *Cluster, options Options) Plan {
 		c.compareTopic(topic)
 	}
 	c.findOmittedTopics()
+	c.compareApplications()
 	c.compareUsers()
 	c.compareACLs()
 	c.compareQuotas()
@@ -208,18 +213,18 @@ func (c *comparison) findOmittedTopics() {
 	for _, topic := range c.file.Topics {
 		mentioned[topic.Name] = true
 	}
-	var owned []Pattern
+	var owned []string
 	for _, user := range c.file.Users {
-		owned = append(owned, user.Owns...)
+		owned = append(owned, user.Application.Owns...)
 	}
 	for _, user := range c.file.Users {
-		for _, used := range slices.Concat(user.Reads, user.Writes) {
-			if used.IsPrefix || used.Name == wildcard || mentioned[used.Name] {
+		for _, used := range slices.Concat(user.Application.Reads, user.Application.Writes) {
+			if strings.HasSuffix(used, wildcard) || mentioned[used] {
 				continue
 			}
-			mentioned[used.Name] = true
-			if _, exists := c.cluster.Topics[used.Name]; !exists && !MatchesAny(owned, used.Name) {
-				c.warn("Application %s uses topic %s, which does not exist. Add it to topics.", user.Name, used.Name)
+			mentioned[used] = true
+			if _, exists := c.cluster.Topics[used]; !exists && !extension.Selects(owned, used) {
+				c.warn("Application %s uses topic %s, which does not exist. Add it to topics.", user.Name, used)
 			}
 		}
 	}
@@ -228,7 +233,7 @@ func (c *comparison) findOmittedTopics() {
 	}
 	for _, name := range sortedKeys(c.cluster.Topics) {
 		belongsToTool := kafka.IsToolTopic(name) || strings.HasPrefix(name, "_") // by convention, as _schemas does
-		if mentioned[name] || belongsToTool || MatchesAny(owned, name) {
+		if mentioned[name] || belongsToTool || extension.Selects(owned, name) {
 			continue
 		}
 		isProtected := config.SameValue(c.cluster.Topics[name].Settings["deletion.protection.enable"], "true")

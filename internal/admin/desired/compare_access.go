@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -71,14 +72,16 @@ func (c *comparison) warnOfSharedNames(user User) {
 		if other.Name == user.Name {
 			continue
 		}
-		check := func(key string, own, others []Pattern) {
-			if i := slices.IndexFunc(others, func(p Pattern) bool { return MatchesAny(own, p.Name) }); i >= 0 {
+		check := func(key string, own, others []string) {
+			isIncluded := func(item string) bool { return extension.Selects(own, parsePattern(item).Name) }
+			if i := slices.IndexFunc(others, isIncluded); i >= 0 {
 				c.warn("The list `%s` of application %s includes %s of application %s.", key, user.Name, others[i], other.Name)
 			}
 		}
-		check("groups", user.Groups, other.Groups)
-		check("transactionalIds", user.TransactionalIDs, other.TransactionalIDs)
-		check("owns", user.Owns, slices.Concat(other.Owns, other.Writes))
+		own, others := user.Application, other.Application
+		check("groups", own.Groups, others.Groups)
+		check("transactionalIds", own.TransactionalIDs, others.TransactionalIDs)
+		check("owns", own.Owns, slices.Concat(others.Owns, others.Writes))
 	}
 }
 
@@ -170,7 +173,7 @@ func (c *comparison) checkFirstACL(a ACL, line int) {
 		return
 	}
 	for _, topic := range sortedKeys(c.cluster.Topics) {
-		coversTopic := func(some ACL) bool { return some.Type == security.Topic && MatchesAny([]Pattern{some.Pattern}, topic) }
+		coversTopic := func(some ACL) bool { return some.Type == security.Topic && some.Pattern.matches(topic) }
 		if coversTopic(a) && !slices.ContainsFunc(c.cluster.ACLs, coversTopic) {
 			c.Problems.Add(line, "with allow.everyone.if.no.acl.found=true, the first ACL on topic %s locks out all its other "+
 				"clients; to keep it open until they have ACLs, first run "+

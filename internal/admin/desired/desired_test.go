@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -79,9 +80,9 @@ func FuzzParseAndCompareDoNotPanic(f *testing.F) {
 }
 
 func TestDefaultNamesOfAnApplicationExcludeThoseOfOthers(t *testing.T) {
-	billing := mustParse(t, "applications: {billing: {reads: [a], writes: [b]}}").Users[0]
+	billing := mustParse(t, "applications: {billing: {reads: [a], writes: [b]}}").Users[0].Application
 	for name, want := range map[string]bool{"billing": true, "billing.eu": true, "billing-v2": false, "billing2.eu": false} {
-		if MatchesAny(billing.Groups, name) != want || MatchesAny(billing.TransactionalIDs, name) != want {
+		if extension.Selects(billing.Groups, name) != want || extension.Selects(billing.TransactionalIDs, name) != want {
 			t.Errorf("%s with %v and %v: want a match to be %v", name, billing.Groups, billing.TransactionalIDs, want)
 		}
 	}

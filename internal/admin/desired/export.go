@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// Export returns a file that describes a cluster. A cluster does not record which users are applications, so they appear
-// under users and acls. The file has no passwords, no super users, and no topics of Stele's own commands.
+// Export returns a file that describes a cluster. The sections users and acls have only what no application's entry
+// implies. The file has no passwords, no super users, and no topics of Stele's own commands.
 func Export(cluster *Cluster) ([]byte, error) {
 	root := mapping(0)
 	topics := put(root, "topics", mapping(0))
@@ -29,14 +29,22 @@ func Export(cluster *Cluster) ([]byte, error) {
 			put(node, "settings", settings)
 		}
 	}
+	applications := put(root, "applications", mapping(0))
+	isImplied := map[ACL]bool{}
+	for _, application := range cluster.Applications {
+		put(applications, application.Name, entryOf(application))
+		for _, a := range aclsOf(application) {
+			isImplied[a] = true
+		}
+	}
 	users := put(root, "users", mapping(0))
 	for _, name := range cluster.Users {
-		if !slices.Contains(cluster.SuperUsers, principalOf(name)) {
+		if !slices.Contains(cluster.SuperUsers, principalOf(name)) && cluster.Applications.Named(name) == nil {
 			put(users, name, mapping(0))
 		}
 	}
 	acls := put(root, "acls", &yaml.Node{Kind: yaml.SequenceNode})
-	for _, group := range groupACLs(cluster.ACLs) {
+	for _, group := range groupACLs(slices.DeleteFunc(slices.Clone(cluster.ACLs), func(a ACL) bool { return isImplied[a] })) {
 		acls.Content = append(acls.Content, exportACLs(group))
 	}
 	quotas := put(root, "quotas", &yaml.Node{Kind: yaml.SequenceNode})

@@ -10,6 +10,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // File is a valid file. Every Line in it counts from 1.
@@ -41,9 +43,9 @@ type User struct {
 	Name                      string
 	Line                      int
 	PasswordFile, PasswordEnv string
-	// IsApplication means that the file describes all access of the user. The patterns include the defaults.
-	IsApplication                                 bool
-	Reads, Writes, Owns, Groups, TransactionalIDs []Pattern
+	// IsApplication means that the file describes all access of the user, in Application.
+	IsApplication bool
+	Application   extension.Application
 }
 
 // Quota has the client quotas of one entity (KIP-546).

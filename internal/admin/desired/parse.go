@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -91,6 +90,9 @@ func checkTopicSetting(name, value string) error {
 }
 
 func checkClusterSetting(name, value string) error {
+	if _, isApplication := config.ApplicationOf(name); isApplication {
+		return fmt.Errorf("%s stores an application; write its entry in the section applications", name)
+	}
 	definition, isKnown := config.LookupBroker(name)
 	if !isKnown {
 		return fmt.Errorf("brokers have no setting %q; `stele config get --broker ID --all` lists their settings", name)
@@ -100,57 +102,6 @@ func checkClusterSetting(name, value string) error {
 			"set it with `stele config set --all-brokers`", name)
 	}
 	return definition.Validate(value)
-}
-
-// applicationName has no dot, so that the default prefix "billing." cannot select the groups of another application.
-var applicationName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,199}$`)
-
-func (p *parser) application(e entry) {
-	if !applicationName.MatchString(e.key) {
-		p.problems.Add(e.line, "application %q: use up to 200 letters, digits, dashes and underscores in its name", e.key)
-	}
-	if e.key == security.Anonymous.Name {
-		p.problems.Add(e.line, "%s is the name of every client that does not log in; choose another name", e.key)
-	}
-	fields := p.fields(e.value, "application "+e.key,
-		"reads", "writes", "owns", "groups", "transactionalIds", "passwordFile", "passwordEnv")
-	user := User{
-		Name: e.key, Line: e.line, IsApplication: true,
-		Reads:            p.patterns(fields["reads"], "reads", security.Topic),
-		Writes:           p.patterns(fields["writes"], "writes", security.Topic),
-		Owns:             p.patterns(fields["owns"], "owns", security.Topic),
-		Groups:           p.patterns(fields["groups"], "groups", security.Group),
-		TransactionalIDs: p.patterns(fields["transactionalIds"], "transactionalIds", security.TransactionalID),
-	}
-	ownNames := []Pattern{{Name: user.Name}, {Name: user.Name + ".", IsPrefix: true}}
-	consumes := len(user.Reads)+len(user.Owns) > 0
-	if consumes && fields["groups"] == nil {
-		user.Groups = ownNames
-	}
-	produces := len(user.Writes)+len(user.Owns) > 0
-	if produces && fields["transactionalIds"] == nil {
-		user.TransactionalIDs = ownNames
-	}
-	for _, a := range user.acls() {
-		p.file.ACLs[a] = e.line
-	}
-	p.addUser(user, fields)
-}
-
-func (p *parser) patterns(node *yaml.Node, what string, kind security.ResourceType) (patterns []Pattern) {
-	for _, item := range p.list(node, what) {
-		text := p.name(item, "an item of "+what)
-		pattern := parsePattern(text)
-		switch {
-		case text == "" || text == wildcard:
-		case strings.Contains(pattern.Name, wildcard):
-			p.problems.Add(item.Line, "%s: %q would never match, because * works only at the end of a name", what, text)
-		case kind == security.Topic && kafka.ValidTopicName(pattern.Name) != "":
-			p.problems.Add(item.Line, "%s: %s", what, kafka.ValidTopicName(pattern.Name))
-		}
-		patterns = append(patterns, pattern)
-	}
-	return patterns
 }
 
 func (p *parser) addUser(user User, fields map[string]*yaml.Node) {

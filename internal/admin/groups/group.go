@@ -1,7 +1,6 @@
 package groups
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
-// GroupOffset is a group's progress on a partition that it has committed or is assigned. Unknown or absent values are
+// GroupOffset is a group's progress on a partition that it has committed or should read. Unknown or absent values are
 // -1.
 type GroupOffset struct {
 	Topic           string `json:"topic"`
@@ -25,8 +24,11 @@ type GroupOffset struct {
 	CommittedEpoch  int32  `json:"committedLeaderEpoch"`
 	HighWatermark   int64  `json:"highWatermark"`
 	Lag             int64  `json:"lag"`
-	MemberID        string `json:"memberId,omitempty"`
-	Metadata        string `json:"metadata,omitempty"`
+	// LagTime is the delay, or nil if that is unknown. Ignored is set if the group no longer reads the topic.
+	LagTime  *Seconds `json:"lagSeconds"`
+	Ignored  bool     `json:"ignored,omitempty"`
+	MemberID string   `json:"memberId,omitempty"`
+	Metadata string   `json:"metadata,omitempty"`
 }
 
 // GroupMember is a member of a consumer group with its assigned partitions by topic.
@@ -77,17 +79,11 @@ func describeOnce(ctx context.Context, client *kgo.Client, group string) (Group,
 		Group: group, State: membership.State, Protocol: membership.Protocol, Coordinator: membership.Coordinator,
 		Members: membership.Members, Offsets: []GroupOffset{},
 	}
-	offsets := committed.Sorted()
-	for tp := range owner {
-		if _, ok := committed.Lookup(tp.Topic, tp.Partition); !ok { // assigned, and nothing committed yet
-			offsets = append(offsets, kadm.OffsetResponse{
-				Offset: kadm.Offset{Topic: tp.Topic, Partition: tp.Partition, At: -1, LeaderEpoch: -1},
-			})
-		}
+	positions, err := membership.Positions(ctx, client, committed, lags)
+	if err != nil {
+		return Group{}, admin.WrapError(what, err)
 	}
-	slices.SortFunc(offsets, func(a, b kadm.OffsetResponse) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-	})
+	offsets := WithUncommitted(committed, positions, owner)
 	var topics []string
 	for _, offset := range offsets {
 		topics = append(topics, offset.Topic)
@@ -100,30 +96,42 @@ func describeOnce(ctx context.Context, client *kgo.Client, group string) (Group,
 			return Group{}, admin.WrapError(what, err)
 		}
 	}
+	positions = Measure(ctx, client, positions, ends)
+	measured := positions.ByPartition()
 	for _, offset := range offsets {
+		at := kafka.TopicPartition{Topic: offset.Topic, Partition: offset.Partition}
 		row := GroupOffset{
-			Topic: offset.Topic, Partition: offset.Partition, CommittedOffset: offset.At,
-			CommittedEpoch: offset.LeaderEpoch,
-			HighWatermark:  -1, Lag: -1, Metadata: offset.Metadata,
-			MemberID: owner[kafka.TopicPartition{Topic: offset.Topic, Partition: offset.Partition}],
+			Topic: offset.Topic, Partition: offset.Partition, CommittedOffset: offset.At, CommittedEpoch: offset.LeaderEpoch,
+			HighWatermark: -1, Lag: -1, Metadata: offset.Metadata, MemberID: owner[at],
 		}
-		if end, ok := ends.Lookup(offset.Topic, offset.Partition); ok && end.Err == nil {
+		if p, hasPosition := measured[at]; hasPosition {
+			row.HighWatermark, row.Lag, row.LagTime, row.Ignored = p.HighWatermark, p.Lag, p.LagTime, p.Ignored
+		} else if end, ok := ends.Lookup(at.Topic, at.Partition); ok && end.Err == nil {
 			row.HighWatermark = end.Offset
-			if offset.At >= 0 {
-				row.Lag = max(end.Offset-offset.At, 0)
-			}
-			if lag, ok := lags[kafka.TopicPartition{Topic: offset.Topic, Partition: offset.Partition}]; ok && lag >= 0 {
-				row.Lag = lag
-			}
-		} else if gone, _ := ends.Lookup(offset.Topic, -1); !admin.IsUnknownTopic(gone.Err) {
+		}
+		if gone, _ := ends.Lookup(at.Topic, -1); row.HighWatermark < 0 && !admin.IsUnknownTopic(gone.Err) {
 			view.Missing = append(view.Missing, admin.OffsetsMissing(offset.Topic))
 		}
 		view.Offsets = append(view.Offsets, row)
 	}
-	if view.State == "Stable" && view.Protocol != ShareProtocol {
-		view.addUnassigned(ctx, client)
-	}
 	return view, nil
+}
+
+// WithUncommitted returns the committed offsets, and the offset -1 for each other partition that the group should read or
+// that a member owns. The result is sorted.
+func WithUncommitted(committed kadm.OffsetResponses, positions GroupLag, owners map[kafka.TopicPartition]string) []kadm.OffsetResponse {
+	all := kadm.OffsetResponses{}
+	addUncommitted := func(at kafka.TopicPartition) {
+		all.Add(kadm.OffsetResponse{Offset: kadm.Offset{Topic: at.Topic, Partition: at.Partition, At: -1, LeaderEpoch: -1}})
+	}
+	for _, p := range positions.Uncommitted {
+		addUncommitted(p.TopicPartition())
+	}
+	for at := range owners {
+		addUncommitted(at)
+	}
+	committed.Each(func(o kadm.OffsetResponse) { all.Add(o) })
+	return all.Sorted()
 }
 
 // classicMembers returns the members of a classic group with their assignments.

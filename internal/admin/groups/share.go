@@ -94,20 +94,22 @@ func shareLags(
 			return lags, admin.WrapError("fetch the offsets of share groups", failure)
 		}
 		for _, g := range resp.Groups {
-			var topics []kmsg.OffsetFetchResponseGroupTopic
+			lag := GroupLag{Group: g.GroupID, State: states[g.GroupID], Coordinator: id, Share: true, Partitions: []PartitionLag{}}
 			for _, t := range g.Topics {
-				topic := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic}
 				for _, p := range t.Partitions {
 					g.ErrorCode = cmp.Or(g.ErrorCode, p.ErrorCode)
-					topic.Partitions = append(topic.Partitions,
-						kmsg.OffsetFetchResponseGroupTopicPartition{Partition: p.Partition, Offset: p.StartOffset})
+					start := PartitionLag{Topic: t.Topic, Partition: p.Partition, CommittedOffset: p.StartOffset}
+					if resp.Version >= 1 && p.Lag >= 0 {
+						start.undelivered = &p.Lag
+					}
+					if _, exists := d.Leaders[start.TopicPartition()]; exists && p.StartOffset >= 0 {
+						lag.Partitions = append(lag.Partitions, start)
+					}
 				}
-				topics = append(topics, topic)
 			}
 			err = cmp.Or(err, admin.WrapError("fetch the offsets of group "+g.GroupID, kerr.ErrorForCode(g.ErrorCode)))
-			lags = append(lags, GroupLag{
-				Group: g.GroupID, State: states[g.GroupID], Coordinator: id, Share: true, Partitions: commitsOf(d, topics, nil),
-			})
+			lag.Partitions = lag.All()
+			lags = append(lags, lag)
 		}
 	}
 	return lags, err

@@ -97,7 +97,7 @@ func TestEveryKafkaSettingIsKnown(t *testing.T) {
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes", "log.flush.journal.bytes",
 				"log.scrub.bytes.per.second", "log.scrub.interval.ms", "log.dir.stall.timeout.ms", "log.max.small.segments",
 				"balancer.mode", "balancer.paused", "balancer.move.rate", "balancer.broker.gone.ms", "balancer.settle.ms",
-				"doctor.interval.ms", "notify.alertmanager.url", "notify.critical.only", "notify.heartbeat.url",
+				"cluster.name", "doctor.interval.ms", "notify.alertmanager.url", "notify.critical.only", "notify.heartbeat.url",
 				"notify.mail.url", "notify.slack.url", "notify.webhook.url",
 				"log.discarded.retention.ms", "log.discarded.max.bytes",
 				"remote.log.leader.wait.ms",

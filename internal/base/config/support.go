@@ -86,7 +86,10 @@ func splitListenerPrefix(name string) (listener, setting string, ok bool) {
 func LookupBroker(name string) (*Def, bool) {
 	listener, setting, prefixed := splitListenerPrefix(name)
 	if !prefixed {
-		return BrokerDef(name)
+		if d, known := BrokerDef(name); known {
+			return d, true
+		}
+		return lookupNamed(name)
 	}
 	base, ok := BrokerDef(setting)
 	if !ok {

@@ -10,18 +10,21 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/apply"
 	"github.com/stelelog/stele/internal/admin/desired"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/cli/command"
 	topicscmd "github.com/stelelog/stele/internal/cli/topics"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/dialcheck"
 )
 
@@ -31,6 +34,7 @@ type applyCommand struct {
 	path                        string
 	clientsDir                  string // "" if no client files are written
 	check, prune, deleteRecords bool
+	propose                     bool
 	wait                        time.Duration
 	confirm                     command.Confirmation
 	// keepsPasswords is set at the start of a broker. A restart must not bring back a password that was replaced after a leak.
@@ -50,11 +54,13 @@ const applyHelp = `Make the cluster match a YAML file of topics, applications, u
     orders: {partitions: 6, settings: {retention.ms: 604800000}}
     invoices: {partitions: 3}
   applications:
-    billing: {reads: [orders], writes: [invoices]}
+    billing: {reads: [orders], writes: [invoices], maxDelay: 5m}
 
 An application gets a user, its ACLs, and files for Java, Go and librdkafka clients in clients/NAME
 beside FILE. It may use the groups and transactional ids "NAME" and "NAME.*". Its password is
-generated once, unless passwordFile or passwordEnv gives one. docs/how-to/apply.md lists all keys.
+generated once, unless passwordFile or passwordEnv gives one. With maxDelay or maxSilence, the
+cluster notifies you if the application falls behind or stops writing. docs/how-to/apply.md lists
+all keys.
 
 The whole file is validated before the first change, and it is safe to run the command again.
 Nothing is deleted without --prune, and no record without --delete-records.`
@@ -72,7 +78,8 @@ func NewCommand(e *command.Env) *cobra.Command {
   stele apply cluster.yaml --dry-run
   stele apply cluster.yaml --check
   stele apply cluster.yaml --prune --delete-records
-  stele apply --export > cluster.yaml`,
+  stele apply --export > cluster.yaml
+  stele apply --export --propose > cluster.yaml`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if export {
 				return nil
@@ -85,6 +92,9 @@ func NewCommand(e *command.Env) *cobra.Command {
 					return command.Usagef("apply --export only prints YAML; run it as `stele apply --export > FILE`")
 				}
 				return nil
+			}
+			if c.propose {
+				return command.Usagef("--propose needs --export; run it as `stele apply --export --propose > FILE`")
 			}
 			c.path = args[0]
 			if !cmd.Flags().Changed("clients") {
@@ -104,6 +114,7 @@ func NewCommand(e *command.Env) *cobra.Command {
 	}
 	flags := cmd.Flags()
 	flags.BoolVar(&export, "export", false, "print a file that describes the cluster as it is")
+	flags.BoolVar(&c.propose, "propose", false, "with --export, add applications for the clients of the last three hours")
 	flags.BoolVar(&c.check, "check", false, "change nothing, and exit with status 1 if the cluster differs from the file")
 	flags.BoolVar(&c.prune, "prune", false, "delete what the file omits, in the sections that it has")
 	flags.BoolVar(&c.deleteRecords, "delete-records", false,
@@ -130,6 +141,19 @@ func (c *applyCommand) export(ctx context.Context, client *kgo.Client) error {
 	cluster, err := apply.Read(ctx, client)
 	if err != nil {
 		return err
+	}
+	if c.propose {
+		if !cluster.StoresApplications {
+			return final(errors.New("--propose needs brokers that record their clients, but a broker runs Apache Kafka or Stele 0.1.0"))
+		}
+		proposed, err := applications.Propose(ctx, client, cluster)
+		if err != nil {
+			return err
+		}
+		c.PrintProgress(fmt.Sprintf("Proposed %s from the last three hours, or the time since the brokers started. Add the jobs that "+
+			"run less often, and give each application a maxDelay or a maxSilence.", humanize.Plural(len(proposed), "application")))
+		cluster.Applications = append(cluster.Applications, proposed...)
+		slices.SortFunc(cluster.Applications, func(a, b extension.Application) int { return strings.Compare(a.Name, b.Name) })
 	}
 	text, err := desired.Export(cluster)
 	if err == nil {

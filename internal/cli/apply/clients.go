@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/cli/properties"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/authn"
 )
 
@@ -23,6 +25,7 @@ const (
 	javaClientFile       = "java.properties"
 	librdkafkaClientFile = "librdkafka.properties"
 	clientCAFile         = "ca.pem"
+	connectWorkerFile    = "connect-distributed.properties" // only for Kafka Connect
 )
 
 func (c *applyCommand) clientDir(user string) string {
@@ -118,26 +121,73 @@ func (l clientListener) clientFiles(user desired.User, password, dir string) map
 		java["ssl.truststore.certificates"] = l.authorities
 		librdkafka["ssl.ca.location"] = filepath.Join(dir, clientCAFile)
 	}
-	const header = "# Written by stele apply, which replaces this file on each run. Keep it secret.\n"
 	files[javaClientFile] = header + properties.Format(java)
 	files[librdkafkaClientFile] = header
 	for _, name := range slices.Sorted(maps.Keys(librdkafka)) {
 		files[librdkafkaClientFile] += name + "=" + librdkafka[name] + "\n" // this format has no escapes
 	}
 	files[librdkafkaClientFile] += quickReconnectSetting
-	if len(user.Writes)+len(user.Owns) > 0 {
+	application := user.Application
+	if len(application.Writes)+len(application.Owns) > 0 {
 		files[javaClientFile] += command.SafeProducerSettings
 		files[librdkafkaClientFile] += command.SafeProducerSettings + javaPartitionerSetting
 	}
-	if len(user.Reads)+len(user.Owns) > 0 {
-		consumerSettings := command.SafeConsumerSettings
-		if desired.MatchesAny(user.Groups, user.Name) {
-			consumerSettings += "group.id=" + user.Name + "\n"
-		}
-		files[javaClientFile] += consumerSettings
-		files[librdkafkaClientFile] += consumerSettings
+	if len(application.Reads)+len(application.Owns) > 0 {
+		files[javaClientFile] += consumerSettings(application)
+		files[librdkafkaClientFile] += consumerSettings(application)
+	}
+	switch application.Kind {
+	case extension.KindStreams:
+		files[javaClientFile] += "\n# Kafka Streams names its group, its topics and its transactions after this.\n" +
+			"application.id=" + application.Name + "\n"
+	case extension.KindConnect:
+		files[connectWorkerFile] = connectWorkerSettings(application.Name, java)
 	}
 	return files
+}
+
+const header = "# Written by stele apply, which replaces this file on each run. Keep it secret.\n"
+
+// consumerSettings returns the part of a client file that is for the consumers of an application.
+func consumerSettings(a extension.Application) string {
+	settings := command.SafeConsumerSettings
+	if a.Kind == extension.KindShare {
+		// A share consumer rejects those settings. `stele apply` has set their counterparts on the group.
+		settings = "\n"
+	}
+	hasOneGroup := len(a.Groups) == 1 && plainGroupName.MatchString(a.Groups[0])
+	switch {
+	case extension.Selects(a.Groups, a.Name):
+		return settings + "group.id=" + a.Name + "\n"
+	case hasOneGroup:
+		return settings + "group.id=" + a.Groups[0] + "\n"
+	}
+	return settings
+}
+
+// plainGroupName matches a name that is no prefix, and that needs no escapes in either format of the client files.
+var plainGroupName = regexp.MustCompile(`^[\w.-]+$`)
+
+// connectWorkerSettings returns the file with which a worker of Kafka Connect starts. connection has the settings of a
+// Java client.
+func connectWorkerSettings(name string, connection map[string]string) string {
+	const converter = "org.apache.kafka.connect.json.JsonConverter"
+	const brokerDefault = "-1" // Connect's default of 3 replicas fails on a smaller cluster
+	worker := properties.Format(map[string]string{
+		"group.id": name, "key.converter": converter, "value.converter": converter,
+		"config.storage.topic": name + desired.ConnectConfigs, "config.storage.replication.factor": brokerDefault,
+		"offset.storage.topic": name + desired.ConnectOffsets, "offset.storage.replication.factor": brokerDefault,
+		"status.storage.topic": name + desired.ConnectStatus, "status.storage.replication.factor": brokerDefault,
+	})
+	// The clients of the connectors inherit nothing but the address from the worker. Connect turns idempotence off by default.
+	ofConnectors := map[string]string{"producer.enable.idempotence": "true", "consumer.isolation.level": "read_committed"}
+	for setting, value := range connection {
+		for _, prefix := range []string{"admin.", "consumer.", "producer."} {
+			ofConnectors[prefix+setting] = value
+		}
+	}
+	return header + "# Copy it, and add plugin.path. The worker's REST API on port 8083 needs no login, so restrict that port.\n" +
+		worker + "\n" + properties.Format(connection) + "\n" + properties.Format(ofConnectors)
 }
 
 const quickReconnectSetting = `

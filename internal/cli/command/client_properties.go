@@ -19,7 +19,7 @@ auto.offset.reset=earliest
 // isWrittenByApply reports whether a client file has a property for the application, of which commands need not warn.
 func isWrittenByApply(name, value string) bool {
 	line := "\n" + name + "=" + value + "\n"
-	return name == "group.id" || strings.Contains(SafeProducerSettings+SafeConsumerSettings, line)
+	return name == "group.id" || name == "application.id" || strings.Contains(SafeProducerSettings+SafeConsumerSettings, line)
 }
 
 // The client properties for a schema registry have the names that Confluent's Java serializers use.

@@ -112,7 +112,7 @@ With ACLs this needs ALTER_CONFIGS on the cluster.`,
 		Args:              cobra.MinimumNArgs(1),
 		ValidArgsFunction: cobra.FixedCompletions(rules.Checks(), cobra.ShellCompDirectiveNoFileComp),
 		RunE: func(cmd *cobra.Command, names []string) error {
-			period, err := admin.ParseDuration(periodText)
+			period, err := humanize.ParseDuration(periodText)
 			if err != nil || period <= 0 {
 				return command.Usagef("--for %s: write a period such as 12h or 7d", periodText)
 			}

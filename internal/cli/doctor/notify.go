@@ -42,10 +42,11 @@ With ACLs, list needs DESCRIBE on the cluster. The other commands also need ALTE
 
 // withReceiverArgument makes the first argument of a command the name of a receiver.
 func withReceiverArgument(cmd *cobra.Command) *cobra.Command {
-	cmd.ValidArgsFunction = cobra.FixedCompletions(notify.Names(), cobra.ShellCompDirectiveNoFileComp)
+	cmd.ValidArgsFunction = cobra.FixedCompletions(notify.Kinds(), cobra.ShellCompDirectiveNoFileComp)
 	cmd.PreRunE = func(_ *cobra.Command, args []string) error {
-		if len(args) > 0 && !slices.Contains(notify.Names(), args[0]) {
-			return command.Usagef("RECEIVER must be one of %s", strings.Join(notify.Names(), ", "))
+		if len(args) > 0 && !config.IsReceiver(args[0]) {
+			return command.Usagef("RECEIVER must be one of %s; a name in lower case and a dot may precede that, as in payments.slack",
+				strings.Join(notify.Kinds(), ", "))
 		}
 		return nil
 	}
@@ -95,7 +96,7 @@ func (c watchedCluster) setReceiver(ctx context.Context, receiver notify.Receive
 		criticalOnly = append(criticalOnly, receiver.Name)
 	}
 	changes := []kadm.AlterConfig{
-		{Op: kadm.SetConfig, Name: "notify." + receiver.Name + ".url", Value: &receiver.URL},
+		{Op: kadm.SetConfig, Name: config.ReceiverSetting(receiver.Name), Value: &receiver.URL},
 		{Op: kadm.SetConfig, Name: config.NotifyCriticalOnly.Name(), Value: new(strings.Join(criticalOnly, ","))},
 	}
 	return topics.AlterConfigs(ctx, c.client, topics.ConfigTarget{AllBrokers: true}, changes, false)
@@ -118,9 +119,13 @@ func newNotifyAdd(e *command.Env) *cobra.Command {
   webhook       any URL that accepts JSON
   heartbeat     a URL that raises an alarm when it is no longer requested
 
+For several receivers of one kind, put a name in front, as in payments.slack. An application with
+"notify: payments" in cluster.yaml sends its messages only to the receivers with that name.
+
 The URL is a secret, which the cluster never shows again. Other users of this machine can see
 command lines, so leave the URL out to enter it at a prompt or on standard input.`,
 		Example: `  stele notify add slack
+  stele notify add payments.slack
   stele notify add mail --critical-only < mail-url.txt
   stele notify add alertmanager http://alertmanager:9093`,
 		Args: cobra.RangeArgs(1, 2),
@@ -159,14 +164,14 @@ func checkReceiver(receiver notify.Receiver) error {
 	switch {
 	case receiver.URL == "":
 		return command.Usagef("the URL is empty: give it as an argument, at the prompt or on standard input")
-	case receiver.Name == notify.Heartbeat && receiver.CriticalOnly:
+	case receiver.Kind() == notify.Heartbeat && receiver.CriticalOnly:
 		return command.Usagef("--critical-only does not apply to the heartbeat, which reports no problems")
-	case receiver.Name == notify.Mail:
+	case receiver.Kind() == notify.Mail:
 		if _, err := config.ParseMailURL(receiver.URL); err != nil {
 			return command.Usagef("the URL for mail is invalid: %w", err)
 		}
 	default:
-		if setting, _ := config.BrokerDef("notify." + receiver.Name + ".url"); setting.Validate(receiver.URL) != nil {
+		if setting, _ := config.LookupBroker(config.ReceiverSetting(receiver.Name)); setting.Validate(receiver.URL) != nil {
 			return command.Usagef("the URL is invalid: it must start with http:// or https://; in a password, write %s",
 				"%23 for #, %25 for %, %2F for / and %3F for ?")
 		}
@@ -201,7 +206,7 @@ func addReceiver(ctx context.Context, e *command.Env, c watchedCluster, receiver
 
 func whatReceiverGets(name string, criticalOnly bool) string {
 	switch {
-	case name == notify.Heartbeat:
+	case config.ReceiverKind(name) == notify.Heartbeat:
 		return "a request after each check"
 	case criticalOnly:
 		return "critical problems"

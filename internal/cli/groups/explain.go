@@ -175,7 +175,7 @@ func showExplainedPartitions(e *command.Env, x rules.Explanation, verbose bool) 
 	}
 	t := command.Table{
 		Header: []string{
-			"  TOPIC", "PARTITION", offsetHeader(x.Protocol), "EPOCH", "LOG", "LAG", "LAG TIME", "RETENTION IN",
+			"  TOPIC", "PARTITION", offsetHeader(x.Protocol), "EPOCH", "LOG", "LAG", "DELAY", "RETENTION IN",
 			"MEMBER", "FINDING",
 		},
 	}

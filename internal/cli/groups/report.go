@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -93,11 +94,17 @@ func wordList(e *command.Env, words []string) string {
 
 func offsetTable(protocol string, offsets []groups.GroupOffset) command.Table {
 	t := command.Table{
-		Header: []string{"  TOPIC", "PARTITION", offsetHeader(protocol), "EPOCH", "HIGH WATERMARK", "LAG", "MEMBER"},
+		Header: []string{"  TOPIC", "PARTITION", offsetHeader(protocol), "EPOCH", "HIGH WATERMARK", "LAG", "DELAY", "MEMBER"},
 	}
 	for _, o := range offsets {
+		delay := "-"
+		if o.Ignored {
+			delay = "not read"
+		} else if o.LagTime != nil && o.Lag > 0 {
+			delay = humanize.Duration(max(o.LagTime.OrZero(), time.Second))
+		}
 		t.Add("  "+o.Topic, o.Partition, humanize.Number(o.CommittedOffset), humanize.Number(int64(o.CommittedEpoch)),
-			humanize.Number(o.HighWatermark), humanize.Number(o.Lag), humanize.Text(o.MemberID))
+			humanize.Number(o.HighWatermark), humanize.Number(o.Lag), delay, humanize.Text(o.MemberID))
 	}
 	return t
 }

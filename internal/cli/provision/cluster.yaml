@@ -15,3 +15,6 @@ applications:
   shop:
     writes: [orders]
     reads: [orders] # with the group.id "shop"
+    # Be notified when the application stops working. Remove the # once it runs.
+    # maxDelay: 5m   # no record may wait longer for it
+    # maxSilence: 1h # it writes at least this often

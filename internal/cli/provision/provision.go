@@ -93,7 +93,7 @@ func Create(dir string, o Options, now time.Time) (Result, error) {
 		return Result{}, err
 	}
 	adminPassword := rand.Text()
-	settings, err := o.sharedSettings(clusterID, nodes, adminPassword)
+	settings, err := o.sharedSettings(clusterID, clusterNameOf(dir), nodes, adminPassword)
 	if err != nil {
 		return Result{}, err
 	}
@@ -139,10 +139,21 @@ func (o Options) authority(clusterID string, now time.Time) (*Authority, []file,
 	return ca, []file{{caKeyFile, key, secret}}, err
 }
 
+// clusterNameOf returns the name of a cluster's directory, such as "production", or "" if a cluster cannot have that name.
+func clusterNameOf(dir string) string {
+	absolute, err := filepath.Abs(dir) // so that "." has a name too
+	definition, _ := config.BrokerDef(config.ClusterName.Name())
+	if err != nil || definition.Validate(filepath.Base(absolute)) != nil {
+		return ""
+	}
+	return filepath.Base(absolute)
+}
+
 // sharedSettings returns the text of a node's file without the node's own settings.
-func (o Options) sharedSettings(clusterID string, nodes []Node, adminPassword string) (string, error) {
+func (o Options) sharedSettings(clusterID, clusterName string, nodes []Node, adminPassword string) (string, error) {
 	text, values := clusterSettings, sizeSettings(nodes)
 	values["cluster.id"] = clusterID
+	values[config.ClusterName.Name()] = clusterName
 	if o.BackupURL != "" {
 		text += backupSettings
 		values["remote.log.storage.url"] = o.BackupURL

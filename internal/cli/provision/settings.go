@@ -38,6 +38,7 @@ const (
 // clusterSettings begins each node's file. withSettings fills in the empty values.
 const clusterSettings = `# The settings of one node, with Apache Kafka's names. They contain a password. The node reads them when it starts.
 cluster.id=
+cluster.name=
 node.id=
 process.roles=
 controller.quorum.voters=

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // maxConfigLength is the longest value, in bytes, that a string of the metadata records can hold in Kafka.
@@ -102,7 +103,9 @@ func (o *op) replaceConfigs(resource metadata.ConfigResource, wanted []kmsg.Alte
 		changes = append(changes, configChange{w.Name, w.Value})
 	}
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
-		if !named[name] {
+		// Tools that replace all settings know nothing of applications, and would end the watching of each one unnoticed.
+		_, isApplication := config.ApplicationOf(name)
+		if !named[name] && !isApplication {
 			// AlterConfigs is not incremental: a stored key that the request omits returns to its default.
 			changes = append(changes, configChange{name, nil})
 		}
@@ -361,6 +364,9 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 				return errorf(ErrInvalidConfig,
 					"with eligible leader replicas, min.insync.replicas is set for topics or for the whole cluster")
 			}
+			if err := checkApplication(resource, ch); err != nil {
+				return err
+			}
 			if ch.name == "cordoned.log.dirs" && o.img.MetadataVersion() < metadata.LevelCordonedDirs {
 				return errorf(ErrInvalidConfig, "cordoned.log.dirs needs metadata.version %d",
 					metadata.LevelCordonedDirs)
@@ -372,6 +378,21 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 		err = checkSupported(resource.Type, o.img.Config(resource), after)
 	}
 	if err != nil {
+		return errorf(ErrInvalidConfig, "%v", err)
+	}
+	return nil
+}
+
+// checkApplication validates a change of a broker setting, if that setting stores an application.
+func checkApplication(resource metadata.ConfigResource, change configChange) *Error {
+	name, isApplication := config.ApplicationOf(change.name)
+	if !isApplication || change.value == nil {
+		return nil
+	}
+	if resource.Name != "" {
+		return errorf(ErrInvalidConfig, "%s cannot be set for a single broker; declare the application with `stele apply`", change.name)
+	}
+	if _, err := extension.ParseApplication(name, *change.value); err != nil {
 		return errorf(ErrInvalidConfig, "%v", err)
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Classic groups at their limits and version boundaries, and joins that end a rebalance.
@@ -45,18 +46,18 @@ func TestStableFetchChecksTheMemberEpoch(t *testing.T) {
 	}
 }
 
-func TestCommitsListsOnlyWholeGroups(t *testing.T) {
+func TestPositionsListsOnlyWholeGroups(t *testing.T) {
 	t.Parallel()
 	r := newRig(Config{})
 	r.steps(t, "commit x T-0=7 g=small", "commit x T-0=1 T-1=1 T-2=1 g=large")
-	small := []Commit{{"small", kafka.TopicPartition{Topic: "T"}, 7}}
-	if commits, omitted := r.s.Commits(2); !reflect.DeepEqual(commits, small) || omitted != 3 {
+	small := []Position{{"small", kafka.TopicPartition{Topic: "T"}, extension.LagPosition{Offset: 7}}}
+	if commits, omitted := r.s.Positions(r.now, 2); !reflect.DeepEqual(commits, small) || omitted != 3 {
 		t.Errorf("limit 2: %v, %d omitted", commits, omitted)
 	}
-	if commits, omitted := r.s.Commits(3); len(commits) > 3 || len(commits)+omitted != 4 {
+	if commits, omitted := r.s.Positions(r.now, 3); len(commits) > 3 || len(commits)+omitted != 4 {
 		t.Errorf("limit 3: %v, %d omitted", commits, omitted)
 	}
-	if commits, omitted := r.s.Commits(4); len(commits) != 4 || omitted != 0 {
+	if commits, omitted := r.s.Positions(r.now, 4); len(commits) != 4 || omitted != 0 {
 		t.Errorf("limit 4: %v, %d omitted", commits, omitted)
 	}
 }

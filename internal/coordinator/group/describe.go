@@ -193,32 +193,6 @@ func (s *Shard) Stats() Stats {
 	return st
 }
 
-// A Commit is a group's offset in one partition.
-type Commit struct {
-	Group string
-	kafka.TopicPartition
-	Offset int64
-}
-
-// Commits returns the newest offsets of as many whole groups as fit into limit, and the number of omitted offsets.
-// A new partition that a group has failed to assign has offset 0, so that its records count as lag.
-func (s *Shard) Commits(limit int) (commits []Commit, omitted int) {
-	for id, t := range s.replicated.offsets {
-		unassigned := s.unassigned(id)
-		if count := len(t.Newest()) + len(unassigned); len(commits)+count > limit {
-			omitted += count
-			continue
-		}
-		for _, tp := range unassigned {
-			commits = append(commits, Commit{id, tp, 0})
-		}
-		for tp, entry := range t.Newest() {
-			commits = append(commits, Commit{id, tp, entry.Offset})
-		}
-	}
-	return commits, omitted
-}
-
 // DeleteGroup removes an Empty group with all its offsets, also those of open transactions. The write is atomic
 // if it fits in one batch. Otherwise the offsets go first, so that a deletion that fails halfway can be repeated.
 func (s *Shard) DeleteGroup(now time.Time, to ReplyTo, id string) Effects {

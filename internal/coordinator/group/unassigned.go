@@ -1,8 +1,6 @@
 package group
 
 import (
-	"github.com/twmb/franz-go/pkg/kbin"
-
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -16,8 +14,12 @@ func (s *Shard) unassigned(group string) (partitions []kafka.TopicPartition) {
 	}
 	highest := map[string]int32{}
 	for _, m := range g.Members {
-		if len(m.Assignment) > 0 && !noteHighestPartitions(m.Assignment, highest) {
+		assigned, isReadable := assignedPartitions(m.Assignment)
+		if len(m.Assignment) > 0 && !isReadable {
 			return nil // this member may have any partition
+		}
+		for _, tp := range assigned {
+			highest[tp.Topic] = max(highest[tp.Topic], tp.Partition)
 		}
 	}
 	for _, name := range sortedKeys(highest) {
@@ -34,18 +36,4 @@ func (s *Shard) unassigned(group string) (partitions []kafka.TopicPartition) {
 		}
 	}
 	return partitions
-}
-
-// noteHighestPartitions raises each topic's entry in highest to the partitions in an assignment of the consumer protocol.
-// It reports whether the assignment was readable.
-func noteHighestPartitions(assignment []byte, highest map[string]int32) bool {
-	r := kbin.Reader{Src: assignment}
-	r.Int16() // all versions begin with the same fields
-	for topics := r.ArrayLen(); topics > 0 && r.Ok(); topics-- {
-		topic := r.String()
-		for partitions := r.ArrayLen(); partitions > 0 && r.Ok(); partitions-- {
-			highest[topic] = max(highest[topic], r.Int32())
-		}
-	}
-	return r.Ok()
 }

@@ -48,7 +48,8 @@ func (v *OffsetCommitValue) uptimeAt(now time.Time, member *commitTimes) int32 {
 	gap := elapsedSince(v.CommitTimestamp, now)
 	var up time.Duration
 	if member != nil {
-		up = min(gap, elapsedSince(member.first.UnixMilli(), now))
+		// A job may commit only once in each run. Without the millisecond, it would for ever count as one that has never run.
+		up = min(gap, max(time.Millisecond, elapsedSince(member.first.UnixMilli(), now)))
 	} else if gap <= maxManualCommitGap {
 		up = gap
 	}

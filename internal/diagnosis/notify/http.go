@@ -108,6 +108,11 @@ func alertOf(m Message) model.Alert {
 		},
 		StartsAt: incident.Started,
 	}
+	for label, value := range map[model.LabelName]string{"cluster_name": m.ClusterName, "application": incident.Cause.Application} {
+		if value != "" {
+			alert.Labels[label] = model.LabelValue(value)
+		}
+	}
 	switch m.Status {
 	case Ended:
 		alert.EndsAt = incident.Ended

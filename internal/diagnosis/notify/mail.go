@@ -20,7 +20,7 @@ func (s Sender) sendMail(ctx context.Context, address string, m Message) error {
 	if err := errors.Join(letter.From(server.From), letter.To(server.To...)); err != nil {
 		return err
 	}
-	letter.Subject("[Stele " + m.ClusterID + "] " + m.Title())
+	letter.Subject("[Stele " + m.cluster() + "] " + m.Title())
 	letter.SetGenHeader("Auto-Submitted", "auto-generated") // RFC 3834: no out-of-office replies
 	letter.SetBodyString(mail.TypeTextPlain, m.Text())
 	client, err := mail.NewClient(server.Host, s.mailOptions(ctx, server)...)

@@ -1,6 +1,7 @@
 package notify
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -17,18 +18,19 @@ type Status string
 // The values of Status.
 const (
 	Opened  Status = "opened"
-	Updated Status = "updated" // the problem has become critical or has spread, or its acknowledgement has ended
+	Updated Status = "updated" // the problem has changed, its acknowledgement has ended, or it has been critical for another day
 	Ended   Status = "ended"
 	Test    Status = "test"
 )
 
 // Message is one notification. Its JSON form is part of the body of a webhook.
 type Message struct {
-	Status    Status             `json:"status"`
-	ClusterID string             `json:"clusterId"`
-	Broker    int32              `json:"broker"` // the sender
-	Time      time.Time          `json:"time"`
-	Incident  extension.Incident `json:"incident"`
+	Status      Status             `json:"status"`
+	ClusterID   string             `json:"clusterId"`
+	ClusterName string             `json:"clusterName,omitempty"` // the setting cluster.name
+	Broker      int32              `json:"broker"`                // the sender
+	Time        time.Time          `json:"time"`
+	Incident    extension.Incident `json:"incident"`
 	// Missed is set if the incident has ended before any message about it could be delivered to this receiver.
 	Missed bool `json:"missed,omitempty"`
 }
@@ -40,6 +42,9 @@ func TestIncident(broker int32, now time.Time) extension.Incident {
 	incident.Cause.Summary = fmt.Sprintf("broker %d can send notifications to this receiver", broker)
 	return incident
 }
+
+// cluster returns what people call the cluster.
+func (m Message) cluster() string { return cmp.Or(m.ClusterName, m.ClusterID) }
 
 // Title returns one line, such as "WARNING: broker 2 is down".
 func (m Message) Title() string {
@@ -61,19 +66,19 @@ func (m Message) Text() string {
 	started := incident.Started.UTC().Format(time.DateTime) + " UTC"
 	switch m.Status {
 	case Test:
-		line("Somebody has asked the Stele cluster %s for this test message. You need not do anything.", m.ClusterID)
+		line("Somebody has asked the Stele cluster %s for this test message. You need not do anything.", m.cluster())
 		return text.String()
 	case Ended:
-		line("The Stele cluster %s no longer reports this problem. It was noticed at %s, and then lasted %s.", m.ClusterID, started,
+		line("The Stele cluster %s no longer reports this problem. It was noticed at %s, and then lasted %s.", m.cluster(), started,
 			humanize.Duration(incident.Ended.Sub(incident.Started)))
 		if !m.Missed {
 			return text.String()
 		}
 		line("The message about its beginning could not be delivered. This was the evidence:")
 	case Updated:
-		line("This is an update on a problem that the Stele cluster %s first noticed at %s.", m.ClusterID, started)
+		line("This is an update on a problem that the Stele cluster %s first noticed at %s.", m.cluster(), started)
 	case Opened:
-		line("The Stele cluster %s first noticed this problem at %s.", m.ClusterID, started)
+		line("The Stele cluster %s first noticed this problem at %s.", m.cluster(), started)
 	}
 	line("")
 	for _, fact := range slices.Concat(view.Context, view.Evidence) {
@@ -97,6 +102,6 @@ func (m Message) Text() string {
 		line("What this means: %s", view.Link)
 	}
 	line("To see the current state: stele doctor")
-	line("To accept the problem: stele doctor acknowledge %s", incident.ID)
+	line("To accept the problem until it ends: stele doctor acknowledge %s", incident.ID)
 	return text.String()
 }

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"net/url"
@@ -19,7 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
-// The names of the receivers. The receiver NAME has the setting notify.NAME.url.
+// The kinds of receiver; see config.ReceiverKind.
 const (
 	Alertmanager = "alertmanager"
 	Heartbeat    = "heartbeat"
@@ -28,8 +29,8 @@ const (
 	Webhook      = "webhook"
 )
 
-// Names lists the receivers that a cluster can have.
-func Names() []string { return []string{Alertmanager, Heartbeat, Mail, Slack, Webhook} }
+// Kinds lists the kinds of receiver.
+func Kinds() []string { return []string{Alertmanager, Heartbeat, Mail, Slack, Webhook} }
 
 // Receiver is a configured destination of messages.
 type Receiver struct {
@@ -37,20 +38,14 @@ type Receiver struct {
 	CriticalOnly bool
 }
 
-// Receivers returns the receivers that have a URL in a broker's settings.
-func Receivers(settings config.BrokerValues) (receivers []Receiver) {
-	urls := map[string]string{
-		Alertmanager: settings.String(config.NotifyAlertmanagerURL),
-		Heartbeat:    settings.String(config.NotifyHeartbeatURL),
-		Mail:         settings.String(config.NotifyMailURL),
-		Slack:        settings.String(config.NotifySlackURL),
-		Webhook:      settings.String(config.NotifyWebhookURL),
-	}
-	criticalOnly := settings.List(config.NotifyCriticalOnly)
-	for _, name := range Names() {
-		if address := strings.TrimSpace(urls[name]); address != "" {
-			receivers = append(receivers, Receiver{name, address, slices.Contains(criticalOnly, name)})
-		}
+// Kind returns one of Kinds.
+func (r Receiver) Kind() string { return config.ReceiverKind(r.Name) }
+
+// Receivers returns the receivers that have a URL in a broker's settings, sorted by name.
+func Receivers(settings config.Layers) (receivers []Receiver) {
+	urls, criticalOnly := settings.ReceiverURLs(), settings.EffectiveBroker().List(config.NotifyCriticalOnly)
+	for _, name := range slices.Sorted(maps.Keys(urls)) {
+		receivers = append(receivers, Receiver{name, urls[name], slices.Contains(criticalOnly, name)})
 	}
 	return receivers
 }
@@ -68,7 +63,7 @@ func (s Sender) Send(ctx context.Context, to Receiver, m Message) error {
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	var err error
-	switch to.Name {
+	switch to.Kind() {
 	case Alertmanager:
 		err = s.postAlerts(ctx, to.URL, m)
 	case Heartbeat:

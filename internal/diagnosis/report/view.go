@@ -67,6 +67,9 @@ func ViewOf(f rules.Finding) View {
 	if f.Advice != "" || f.Fix != "" {
 		v.Steps = append(v.Steps, Step{Advice: f.Advice, Command: f.Fix})
 	}
+	if f.Declaration != "" {
+		v.Steps = append(v.Steps, Step{Advice: f.Declaration})
+	}
 	return v
 }
 
@@ -120,7 +123,7 @@ const (
 func StoreProblem(p rules.Problem) (cause extension.IncidentFinding, consequences []extension.IncidentFinding) {
 	cause = storeSummary(p.Finding)
 	cause.Evidence = clipAll(p.Evidence)
-	cause.Advice = Clip(p.Advice)
+	cause.Advice, cause.Declaration, cause.Notify = Clip(p.Advice), Clip(p.Declaration), p.Notify
 	// A command that is cut short could do something else.
 	if len(p.Fix) <= maxTextBytes {
 		cause.Fix = p.Fix
@@ -134,7 +137,7 @@ func StoreProblem(p rules.Problem) (cause extension.IncidentFinding, consequence
 func storeSummary(f rules.Finding) extension.IncidentFinding {
 	return extension.IncidentFinding{
 		Check: f.Check, Summary: Clip(f.Summary), Nodes: f.Nodes, Topics: clipAll(f.Topics()), Groups: clipAll(f.Groups),
-		CrashLoop: f.CrashLoop,
+		CrashLoop: f.CrashLoop, Application: f.Application,
 	}
 }
 
@@ -142,7 +145,7 @@ func storeSummary(f rules.Finding) extension.IncidentFinding {
 func restore(f extension.IncidentFinding) rules.Finding {
 	return rules.Finding{
 		Check: f.Check, Summary: f.Summary, Evidence: f.Evidence, Advice: f.Advice, Fix: f.Fix,
-		Nodes: f.Nodes, Groups: f.Groups, CrashLoop: f.CrashLoop,
+		Nodes: f.Nodes, Groups: f.Groups, CrashLoop: f.CrashLoop, Application: f.Application, Notify: f.Notify, Declaration: f.Declaration,
 	}
 }
 

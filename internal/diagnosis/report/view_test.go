@@ -16,6 +16,7 @@ func brokerDown() rules.Problem {
 		Finding: rules.Finding{
 			Check: rules.BrokerDown, Severity: rules.Critical, Summary: "broker 3 is down", Evidence: []string{"fenced"},
 			Advice: "start it", Fix: "systemctl start stele", Nodes: []int32{3}, Groups: []string{"billing"}, CrashLoop: true,
+			Application: "billing", Notify: []string{"payments"}, Declaration: "add maxDelay",
 		},
 		Consequences: []rules.Finding{{Check: rules.Leaderless, Summary: "orders-0 has no leader"}},
 	}
@@ -61,7 +62,7 @@ func TestAnIncidentThatHasEndedSuggestsNothing(t *testing.T) {
 func TestACommandThatIsTooLongToStoreIsDroppedAndNotCut(t *testing.T) {
 	p := brokerDown()
 	p.Fix = "stele topic delete " + strings.Repeat("x", maxTextBytes)
-	if got, want := ViewOfIncident(incidentOf(p)).Steps, []Step{{Advice: "start it"}}; !slices.Equal(got, want) {
+	if got, want := ViewOfIncident(incidentOf(p)).Steps, []Step{{Advice: "start it"}, {Advice: p.Declaration}}; !slices.Equal(got, want) {
 		t.Errorf("got the steps %q, want %q", got, want)
 	}
 }

@@ -1,13 +1,14 @@
 package rules
 
 import (
+	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -26,7 +27,8 @@ type DenialCause struct {
 // another team, which must not notify anybody.
 func (s *Snapshot) mayHaveLostAccess(y *Symptom) bool {
 	// A user without any access is either a stranger, or has lost all of its access.
-	if y.Unauthorized || !s.HasAllRecentEvents {
+	// A declared application has no reason to ask for anything that it does not need.
+	if y.Unauthorized || !s.HasAllRecentEvents || s.Declared.Applications.OfPrincipal(y.Principal) != nil {
 		return true
 	}
 	// The incident outlasts the event of the change.
@@ -57,29 +59,16 @@ func (s *Snapshot) pastDenialNotes() (notes []string) {
 	return notes
 }
 
-// formattedACL matches the result of acl.Format, which is all that an event has of a deleted ACL.
-var formattedACL = regexp.MustCompile(`^(ALLOW|DENY) (.+) [A-Z_]+ on ([A-Z_]+) (.+?)( \(prefixed\))? from \S+$`)
-
 // mayHaveRevoked reports whether an event is a change of an ACL that can have caused a denial.
 func (s *Snapshot) mayHaveRevoked(e *events.Event, y *Symptom) bool {
 	if e.Reason != events.ACLCreated && e.Reason != events.ACLDeleted {
 		return false
 	}
-	parts := formattedACL.FindStringSubmatch(events.Decode[events.AccessInfo](e).ACL)
-	if parts == nil {
-		return true // an unknown change must not hide an outage
-	}
-	permission, principal, resourceType, name, isPrefixed := parts[1], parts[2], parts[3], parts[4], parts[5] != ""
-	coversName := name == "*" || name == y.Denial.Resource || (isPrefixed && strings.HasPrefix(y.Denial.Resource, name))
-	if resourceType != y.Denial.ResourceType || !coversName {
-		return false
-	}
-	coversUser := principal == y.Principal || principal == "User:*"
-	if e.Reason == events.ACLDeleted {
-		return coversUser && permission == "ALLOW"
-	}
+	changed := events.Decode[events.AccessInfo](e).ACL
+	isOfUser := strings.Contains(changed, " "+y.Principal+" ") || strings.Contains(changed, " User:* ")
+	takesAway := (e.Reason == events.ACLDeleted) == strings.HasPrefix(changed, "ALLOW")
 	// With allow.everyone.if.no.acl.found, the first ACL of a resource locks all other users out.
-	return (coversUser && permission == "DENY") || s.DenialCauses[y.Principal].OpenWithoutACLs
+	return (isOfUser && takesAway) || s.DenialCauses[y.Principal].OpenWithoutACLs
 }
 
 // passwordChanges describes the latest change of the password of each user that fails to log in.
@@ -160,6 +149,14 @@ func isOrdinaryAccess(principal, operation, resourceType, resource string) bool 
 		return operation == "IDEMPOTENT_WRITE"
 	}
 	return slices.Contains([]string{"READ", "WRITE", "DESCRIBE"}, operation)
+}
+
+// adviseEntry replaces the command that grants an application access, which the next `stele apply --prune` would undo.
+func adviseEntry(f *Finding, a *extension.Application, denials []activity.Denial) {
+	denials = slices.DeleteFunc(denials, func(d activity.Denial) bool {
+		return !isOrdinaryAccess(a.Principal(), d.Operation, d.ResourceType, d.Resource)
+	})
+	f.Advice, f.Fix = cmp.Or(applications.GrantAdvice(a, denials), f.Advice), ""
 }
 
 // withholdDangerousGrant replaces the advice for a denial, unless that denial is of an ordinary access.

@@ -113,22 +113,3 @@ func TestAGroupIsNotBlamedForWhatHoldsBackItsFetches(t *testing.T) {
 		}
 	}
 }
-
-func TestASlowPartitionIsCalledSkewedOnlyBesideFarQuieterOnesOfItsTopic(t *testing.T) {
-	t.Parallel()
-	slow, sibling := kafka.TopicPartition{Topic: "orders"}, kafka.TopicPartition{Topic: "orders", Partition: 1}
-	for name, c := range map[string]struct {
-		other kafka.TopicPartition
-		rate  float64
-		want  bool
-	}{
-		"a quiet sibling":     {sibling, 2, true},
-		"a busy sibling":      {sibling, 40, false},
-		"another quiet topic": {kafka.TopicPartition{Topic: "audit"}, 2, false},
-	} {
-		got := describeSkew([]kafka.TopicPartition{slow}, map[kafka.TopicPartition]float64{slow: 50, c.other: c.rate})
-		if strings.Contains(got, "orders-0 alone gets 50.0") != c.want {
-			t.Errorf("%s: got %q, want the partition to be named: %t", name, got, c.want)
-		}
-	}
-}

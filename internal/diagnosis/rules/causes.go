@@ -1,7 +1,6 @@
 package rules
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -26,6 +25,9 @@ var (
 	}
 	partitionFaults = []string{Leaderless, UnderMinISR, UnderReplicated}
 	groupFaults     = []string{GroupRebalancing, GroupStalled, GroupFallingBehind}
+	// groupGuesses are the findings that guess how long the records of a group may wait.
+	groupGuesses = append([]string{GroupStopped, GroupBlocked, PartitionsUnassigned}, groupFaults...)
+	expectations = []string{ApplicationDelayed, ApplicationSilent}
 )
 
 // causations is in the order of preference: a finding gets the first cause that applies.
@@ -76,7 +78,11 @@ var causations = []causation{
 	{[]string{HangingTransaction}, []string{GroupBlocked}, sharesPartition},
 	{[]string{BrokerCrashing, BrokerSlow, BrokerUnstable, DiskSlow}, groupFaults, hasCoordinator},
 	{[]string{Leaderless, UnderMinISR}, groupFaults, rejectsCommits},
-	{[]string{Leaderless, UnderMinISR}, []string{GroupStopped}, rejectsCommits},
+	{[]string{Leaderless, UnderMinISR}, []string{GroupStopped, ApplicationDelayed}, rejectsCommits},
+	{[]string{Leaderless, UnderMinISR}, []string{ApplicationSilent}, sharesPartition},
+	{[]string{NoController, ApplicationsWaiting}, expectations, always},
+	{[]string{HangingTransaction}, []string{ApplicationDelayed}, sharesPartition},
+	{[]string{AccessDenied, ConnectionsFailing, RequestsFailing}, expectations, failsForApplication},
 	{[]string{AccessDenied}, []string{GroupStopped}, failsForGroup},
 	{[]string{GroupStopped}, groupFaults, sharesGroup},
 	{[]string{GroupRebalancing}, []string{RequestsFailing}, waitsForRebalance},
@@ -103,23 +109,6 @@ func (s *Snapshot) findCauses(found []Finding) {
 		found[i].CausedBy = ""
 		if cause := causeOf(&found[i], found); cause != nil {
 			found[i].CausedBy = cause.ID
-		}
-	}
-}
-
-// warnOfCutOffLeader withdraws the advice to skip a record if the consumer may be fetching from a former leader that the
-// other nodes cannot reach. That broker is not named as the cause, because its machine may just as well be off.
-func (s *Snapshot) warnOfCutOffLeader(f *Finding) {
-	if f.Check != GroupStalled || f.CausedBy != "" {
-		return
-	}
-	for _, b := range s.Brokers {
-		id := b.Broker.Broker
-		if b.Fenced && mayBeCutOff(&b) && hostsAll(&Finding{Nodes: []int32{id}}, f) {
-			f.Advice = fmt.Sprintf("broker %d may be cut off from the other nodes, and the consumer may still be waiting "+
-				"for it; stop or repair that broker first, and read the consumer's log if this finding stays", id)
-			f.Fix = ""
-			return
 		}
 	}
 }

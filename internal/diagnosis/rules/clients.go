@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
 
@@ -186,12 +187,13 @@ func (s *Snapshot) checkClients() (found []Finding) {
 			// What one user lacks belongs together, whatever the resource.
 			return fmt.Sprint("denial of ", y.Principal, y.ofStranger)
 		}
-		return fmt.Sprint(y.Error, y.ofStranger)
+		// Each application may have its own receivers.
+		return fmt.Sprint(y.Error, y.ofStranger, s.rejectedApplication(y))
 	}) {
 		var f Finding
 		switch {
 		case all[0].Denial != nil:
-			f = denied(all)
+			f = denied(all, s.Declared.Applications.OfPrincipal(all[0].Principal))
 			// A user can have a quiet finding and another one, but the ACLs were looked up only for its first denial.
 			if firstDenial[all[0].Principal] == all[0] {
 				s.explainDenial(&f, all[0].Principal)
@@ -202,12 +204,35 @@ func (s *Snapshot) checkClients() (found []Finding) {
 		case all[0].API == activity.Connection:
 			f = connectionsFailing(all)
 			f.Evidence = append(s.passwordChanges(all), f.Evidence...)
+			s.explainFailedLogin(&f, all)
 		default:
 			f = s.requestsFailing(all)
 		}
 		found = append(found, f)
 	}
 	return append(fewestOfEachCheck(found), s.checkThrottling()...)
+}
+
+// rejectedApplication returns the name of the application that has a symptom, or "" if there is none or the cluster is at fault.
+func (s *Snapshot) rejectedApplication(y *Symptom) string {
+	if a := s.Declared.Applications.OfPrincipal(y.Principal); a != nil && !isUnavailable(y) {
+		return a.Name
+	}
+	return ""
+}
+
+// explainFailedLogin adds to a finding about connections what the entry of their application says.
+func (s *Snapshot) explainFailedLogin(f *Finding, all []*Symptom) {
+	a := s.Declared.Applications.OfPrincipal(all[0].Principal)
+	if a == nil || all[0].Error != activity.AuthenticationFailed {
+		return
+	}
+	f.Advice = fmt.Sprintf("if that host runs %s, give it the current files from clients/%[1]s beside cluster.yaml, and restart "+
+		"it; otherwise somebody is guessing the password", a.Name)
+	// Anyone can try the name of an application, and must not be able to wake an operator that way.
+	if !a.Critical && !slices.ContainsFunc(all, func(y *Symptom) bool { return s.isEstablished(y.Principal, y.Host) }) {
+		f.Severity = Warning
+	}
 }
 
 // failureLine describes one symptom as evidence.
@@ -312,12 +337,14 @@ func badTimestamps(all []*Symptom) Finding {
 	return f
 }
 
-// denied reports the operations that one principal is denied.
-func denied(all []*Symptom) Finding {
+// denied reports the operations that one principal is denied. application is the principal's, or nil.
+func denied(all []*Symptom, application *extension.Application) Finding {
 	f, principal := findingOf(AccessDenied, all), all[0].Principal
 	var lacking []string
+	var denials []activity.Denial
 	for _, y := range all {
 		d := y.Denial
+		denials = append(denials, *d)
 		need := fmt.Sprintf("%s on %s %s", d.Operation, strings.ToLower(strings.ReplaceAll(d.ResourceType, "_", " ")), d.Resource)
 		if !slices.Contains(lacking, need) {
 			lacking = append(lacking, need)
@@ -334,6 +361,11 @@ func denied(all []*Symptom) Finding {
 			"unused; otherwise grant WRITE on its topics, for example with `writes:` in the file for `stele apply`"
 		return f
 	}
+	if application != nil {
+		f.Summary = fmt.Sprintf("application %s is denied %s", application.Name, listOf(lacking))
+		adviseEntry(&f, application, denials)
+		return f
+	}
 	// A client asks for a topic's metadata before it writes or reads. That alone does not show which of the two it needs.
 	if d.Operation == "DESCRIBE" && d.ResourceType == "TOPIC" {
 		f.Advice += "; DESCRIBE is only the first permission that a client asks for, so change --operation to write for a " +
@@ -348,7 +380,8 @@ func denied(all []*Symptom) Finding {
 		f.Advice += "; a consumer needs READ on its group, which includes DESCRIBE; a monitoring tool needs only DESCRIBE"
 	}
 	if d.Operation == "DESCRIBE" && d.ResourceType == "TRANSACTIONAL_ID" {
-		f.Advice += "; after DESCRIBE, a producer also needs WRITE"
+		operation = "WRITE"
+		f.Advice += "; a producer needs WRITE on its transactional id, which includes DESCRIBE"
 	}
 	f.Fix = access.GrantCommand(principal, operation, d.ResourceType, d.Resource)
 	return f

@@ -1,17 +1,23 @@
 package rules
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/transactions"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 func (s *Snapshot) checkTransactions() (found []Finding) {
@@ -50,10 +56,24 @@ func (s *Snapshot) RiskAge(topic string) (age time.Duration, ok bool) {
 	return keep - min(riskTime, keep/2), s.deletes(topic) && keep >= 0 && keep < saturate.MaxDuration
 }
 
+// warningAge returns the age from which something that expires at limit is reported for a group. A running consumer may be
+// reading a backlog, and gets riskTime. For a stopped one, people need days to react.
+func (s *Snapshot) warningAge(group string, limit time.Duration) time.Duration {
+	latest := limit - min(riskTime, limit/2)
+	if _, isStopped := s.StoppedFor[group]; !isStopped {
+		return latest
+	}
+	var allowed time.Duration
+	if a := s.Declared.Applications.OfGroup(group); a != nil {
+		allowed = a.MaxDelay()
+	}
+	return min(latest, max(limit/2, allowed))
+}
+
 // risk returns the setting that will soon delete unconsumed records of a partition, or "". size is that of its log.
-func (s *Snapshot) risk(p *groups.PartitionLag, size int64) string {
-	if age, ok := s.RiskAge(p.Topic); ok {
-		nextIsOld := p.LagTime != nil && time.Duration(*p.LagTime) > age
+func (s *Snapshot) risk(group string, p *groups.PartitionLag, size int64) string {
+	if _, expires := s.RiskAge(p.Topic); expires {
+		nextIsOld := recordAge(p) > s.warningAge(group, saturate.Millis(s.setting(p.Topic, "retention.ms")))
 		if nextIsOld || (!p.Exact && s.hasExpiringOffsets(p)) {
 			return "retention.ms"
 		}
@@ -64,6 +84,9 @@ func (s *Snapshot) risk(p *groups.PartitionLag, size int64) string {
 	}
 	return ""
 }
+
+// recordAge returns the age of the first unread record by its timestamp, or else by its arrival.
+func recordAge(p *groups.PartitionLag) time.Duration { return cmp.Or(p.RecordAge, p.LagTime).OrZero() }
 
 // hasExpiringOffsets reports whether the lookup by time shows unconsumed records that are close to retention.ms.
 func (s *Snapshot) hasExpiringOffsets(p *groups.PartitionLag) bool {
@@ -99,101 +122,156 @@ func (s *Snapshot) logSizes() map[kafka.TopicPartition]int64 {
 	return sizes
 }
 
-// topicRisk collects the groups that are about to lose records of one topic.
-type topicRisk struct {
-	Finding
-	needed map[string]int64 // the current use of each setting that is about to be exceeded
+// checkRetention reports, for each group, the unconsumed records that were deleted and those at risk. The start offsets of a
+// share group count as its committed offsets. skipped has the partitions whose deleted records another finding reports.
+func (s *Snapshot) checkRetention(skipped map[groupPartition]bool) (found []Finding) {
+	sizes := s.logSizes()
+	for _, g := range s.Groups {
+		application := s.Declared.Applications.OfGroup(g.Group)
+		if s.UnusedGroups[g.Group] || (application != nil && application.TemporaryGroups) {
+			continue
+		}
+		// On a standby, the group's own site reports what the group loses.
+		partitions := slices.DeleteFunc(slices.Clone(g.Partitions), func(p groups.PartitionLag) bool {
+			return p.Ignored || skipped[groupPartition{g.Group, p.TopicPartition()}] || s.isMirror(p.Topic)
+		})
+		ofGroup := expired(&g, partitions)
+		for _, ofTopic := range humanize.GroupBy(partitions, func(p groups.PartitionLag) string { return p.Topic }) {
+			ofGroup = append(ofGroup, s.atRisk(&g, ofTopic, sizes)...)
+		}
+		if len(ofGroup) == 0 {
+			ofGroup = s.offsetsAtRisk(&g, partitions)
+		}
+		for _, f := range ofGroup {
+			f.Groups = []string{g.Group}
+			if _, isStopped := s.StoppedFor[g.Group]; isStopped && !s.hasExpectation(g.Group) {
+				f.Declaration = applications.ExpectationAdvice(s.Declared.Applications, g.Group, f.Topics())
+			}
+			found = append(found, f)
+		}
+	}
+	return fewestOfEachCheck(append(found, s.expiredOffsets()...))
 }
 
-// checkRetention reports unconsumed records that were deleted, in one finding, and those at risk, in one per topic.
-// The start offsets of a share group count as its committed offsets.
-// skipped has the partitions whose deleted records another finding reports.
-func (s *Snapshot) checkRetention(skipped map[groupPartition]bool) (found []Finding) {
-	sizes, risks := s.logSizes(), map[string]*topicRisk{}
-	willRead := s.expectedReaders()
-	expired := Finding{Check: RecordsExpired, Severity: Warning}
-	for _, g := range s.Groups {
-		for i := range g.Partitions {
-			p := &g.Partitions[i]
-			at := partitionID(p.Topic, p.Partition)
-			if !willRead(g.Group, at) {
-				continue
-			}
-			if p.CommittedOffset < p.LogStart && skipped[groupPartition{g.Group, at}] {
-				continue // the consumer has reset, and has had nothing to commit since
-			}
-			// A client that has read everything may have committed the offset of the last transaction marker.
-			if p.CommittedOffset < p.LogStart && (p.CommittedOffset+1 < p.LogStart || p.LogStart < p.HighWatermark) {
-				expired.add(g.Group, at, func() string {
-					return fmt.Sprintf("%s (%s) has committed %d in %s, which starts at %d", g.Group, g.State,
-						p.CommittedOffset, at, p.LogStart)
-				})
-				continue
-			}
-			if p.Lag <= 0 {
-				continue
-			}
-			if setting := s.risk(p, sizes[at]); setting != "" {
-				if risks[p.Topic] == nil {
-					risks[p.Topic] = &topicRisk{needed: map[string]int64{}}
-				}
-				risks[p.Topic].record(&g, p, setting, sizes[at])
-			}
+func expired(g *groups.GroupLag, partitions []groups.PartitionLag) []Finding {
+	f := Finding{Check: RecordsExpired, Severity: Warning, Fix: "stele group explain " + operand(g.Group)}
+	var lost int64
+	for _, p := range partitions {
+		// A client that has read everything may have committed the offset of the last transaction marker.
+		mayBeMarker := p.Deleted() == 1
+		if p.Deleted() == 0 || (mayBeMarker && p.LogStart == p.HighWatermark) {
+			continue
+		}
+		if !mayBeMarker {
+			f.Severity = Critical
+		}
+		lost += p.Deleted()
+		f.Partitions = append(f.Partitions, p.TopicPartition())
+		f.Evidence = append(f.Evidence, fmt.Sprintf("%s (%s) has committed %d in %s, which starts at %d", g.Group, g.State,
+			p.CommittedOffset, p.TopicPartition(), p.LogStart))
+	}
+	if lost == 0 {
+		return nil
+	}
+	f.Summary = fmt.Sprintf("group %s has lost %s of %s, deleted before it had read them", g.Group, records(lost), listOf(f.Topics()))
+	f.Advice = "start the consumers, or more records are lost: they will apply auto.offset.reset, and a share group continues " +
+		"at the log start; delete the group if it is no longer used; this command shows the cause"
+	return []Finding{f}
+}
+
+// atRisk reports the records of one topic that retention will soon delete.
+func (s *Snapshot) atRisk(g *groups.GroupLag, partitions []groups.PartitionLag, sizes map[kafka.TopicPartition]int64) []Finding {
+	topic := partitions[0].Topic
+	f := Finding{Check: RetentionRisk, Severity: Warning, Fix: "stele config set --topic=" + humanize.ShellQuote(topic)}
+	needed := map[string]int64{} // the current use of each setting that is about to be exceeded
+	var unread int64
+	for _, p := range partitions {
+		at := p.TopicPartition()
+		setting := s.risk(g.Group, &p, sizes[at])
+		if p.Lag <= 0 || p.Deleted() > 0 || setting == "" {
+			continue
+		}
+		used := map[string]int64{"retention.ms": recordAge(&p).Milliseconds(), "retention.bytes": sizes[at]}
+		needed[setting] = max(needed[setting], used[setting])
+		unread += p.Lag
+		line := fmt.Sprintf("%s (%s) is %s behind in %s", g.Group, g.State, records(p.Lag), at)
+		if p.Exact {
+			line += ", the first of them " + humanize.Duration(recordAge(&p)) + " old"
+		}
+		f.Partitions, f.Evidence = append(f.Partitions, at), append(f.Evidence, line)
+	}
+	if unread == 0 {
+		return nil
+	}
+	when := "soon"
+	if left := s.setting(topic, "retention.ms") - needed["retention.ms"]; needed["retention.ms"] > 0 && left >= hourMs {
+		when = "in " + humanize.Millis(left)
+	}
+	f.Summary = fmt.Sprintf("group %s has %s of %s unread, which retention may start to delete %s", g.Group, records(unread), topic, when)
+	f.Advice = "start or speed up the consumers, or delete the group if it is no longer used; to gain time, extend the " +
+		"retention if the disks allow it"
+	for _, name := range slices.Sorted(maps.Keys(needed)) {
+		// One record with a very old timestamp must not suggest keeping everything for years.
+		set := max(s.setting(topic, name), 1)
+		now := max(set, min(needed[name], max(saturate.Add(set, set), 24*time.Hour.Milliseconds())))
+		f.Evidence = slices.Insert(f.Evidence, 0, name+" is "+s.Configs[topic][name])
+		f.Fix += fmt.Sprintf(" %s=%d", name, saturate.Add(now, saturate.Add(now, now)))
+	}
+	return []Finding{f}
+}
+
+// offsetsAtRisk reports a stopped group whose offsets will expire while records wait. Afterwards, nothing shows those records.
+func (s *Snapshot) offsetsAtRisk(g *groups.GroupLag, partitions []groups.PartitionLag) []Finding {
+	const defaultMinutes = 7 * 24 * 60
+	minutes := admin.ParseOr(s.brokerSetting(g.Coordinator, config.OffsetsRetentionMinutes.Name()), defaultMinutes)
+	limit := saturate.Duration(minutes, time.Minute)
+	f := Finding{Check: RetentionRisk, Severity: Warning, Fix: "stele group explain " + operand(g.Group)}
+	for _, p := range partitions {
+		if p.Lag > 0 {
+			f.Partitions = append(f.Partitions, p.TopicPartition())
 		}
 	}
-	for _, topic := range slices.Sorted(maps.Keys(risks)) {
-		r := risks[topic]
-		r.Check, r.Severity, r.Fix = RetentionRisk, Warning, "stele config set --topic="+humanize.ShellQuote(topic)
-		r.Summary = humanize.Plural(len(r.Groups), "group") + " may soon lose unconsumed records of " + topic +
-			" to retention"
-		r.Advice = "start or speed up the consumers, or delete groups that are no longer used; to gain time, extend " +
-			"the retention if the disks allow it"
-		for _, name := range slices.Sorted(maps.Keys(r.needed)) {
-			// One record with a very old timestamp must not suggest keeping everything for years.
-			set := max(s.setting(topic, name), 1)
-			now := max(set, min(r.needed[name], max(saturate.Add(set, set), 24*time.Hour.Milliseconds())))
-			r.Evidence = slices.Insert(r.Evidence, 0, name+" is "+s.Configs[topic][name])
-			r.Fix += fmt.Sprintf(" %s=%d", name, saturate.Add(now, saturate.Add(now, now)))
-		}
-		found = append(found, r.Finding)
+	stoppedFor := s.StoppedFor[g.Group]
+	if g.Share || f.Partitions == nil || stoppedFor <= s.warningAge(g.Group, limit) {
+		return nil
 	}
-	if found = fewest(found); expired.Groups != nil {
-		expired.Summary = count(len(expired.Groups), "group", "has", "have") +
-			" committed offsets below the log start: records were deleted before they were committed"
-		expired.Advice = "consumers will apply auto.offset.reset, and share groups continue at the log start; reset " +
-			"the offsets yourself, or delete groups that are no longer used; this command shows the cause"
-		expired.Fix = "stele group explain " + operand(expired.Groups[0])
-		found = append(found, expired)
+	f.Summary = fmt.Sprintf("group %s has %s of %s unread, and its committed offsets expire in %s", g.Group, records(g.Lag),
+		listOf(f.Topics()), humanize.Duration(max(0, limit-stoppedFor)))
+	f.Evidence = []string{fmt.Sprintf("it has committed nothing for %s, and offsets.retention.minutes is %d", humanize.Duration(stoppedFor), minutes)}
+	f.Advice = "start the consumers, or delete the group if it is no longer used; without its offsets, the group skips or repeats records"
+	return []Finding{f}
+}
+
+// expiredOffsets reports the groups that were at risk, and have then expired. Their incidents would otherwise end as if all
+// were well.
+func (s *Snapshot) expiredOffsets() (found []Finding) {
+	for _, ofGroup := range humanize.GroupBy(s.Recent, func(e *events.Event) string { return e.Group }) {
+		expiry := lastEvent(ofGroup, func(e *events.Event) bool { return e.Reason == events.OffsetExpired })
+		if expiry == nil || slices.ContainsFunc(s.Groups, func(g groups.GroupLag) bool { return g.Group == expiry.Group }) {
+			continue
+		}
+		f := Finding{
+			Check: RecordsExpired, Severity: Critical, Groups: []string{expiry.Group}, Fix: "stele group explain " + operand(expiry.Group),
+			Summary: fmt.Sprintf("group %s has lost its committed offsets, which expired while records were waiting", expiry.Group),
+			Advice:  "start its consumers with auto.offset.reset=earliest: they read what retention has left, and repeat some records",
+		}
+		if incident := s.openIncident(func(i extension.Incident) bool { return overlap(i.Keys, f.Keys()) }); incident != nil {
+			f.Evidence = []string{"the last report was: " + incident.Cause.Summary}
+			found = append(found, f)
+		}
 	}
 	return found
 }
 
-func (r *topicRisk) record(g *groups.GroupLag, p *groups.PartitionLag, setting string, size int64) {
-	at, used, age := partitionID(p.Topic, p.Partition), size, time.Duration(0)
-	if p.LagTime != nil {
-		age = time.Duration(*p.LagTime)
-	}
-	if setting == "retention.ms" {
-		used = age.Milliseconds()
-	}
-	r.needed[setting] = max(r.needed[setting], used)
-	r.add(g.Group, at, func() string {
-		line := fmt.Sprintf("%s (%s) is %s behind in %s", g.Group, g.State, humanize.Plural(int(p.Lag), "record"), at)
-		if p.Exact {
-			line += ", the first of them " + humanize.Duration(age) + " old"
+// unusedGroupNotes describes the unused groups whose unread records were deleted. Someone may still miss those records.
+func (s *Snapshot) unusedGroupNotes() (notes []string) {
+	for _, g := range s.Groups {
+		if s.UnusedGroups[g.Group] && g.IsBelowLogStart() {
+			notes = append(notes, fmt.Sprintf("group %s seems unused, and records were deleted that it had not read; see "+
+				"`stele group explain %s`", g.Group, operand(g.Group)))
 		}
-		return line
-	})
-}
-
-// add adds a group's partition to a finding, with one line of evidence per group. Calls must be ordered by group.
-func (f *Finding) add(group string, at kafka.TopicPartition, evidence func() string) {
-	if n := len(f.Groups); n == 0 || f.Groups[n-1] != group {
-		f.Groups, f.Evidence = append(f.Groups, group), append(f.Evidence, evidence())
 	}
-	if len(f.Partitions) < maxListed && !slices.Contains(f.Partitions, at) {
-		f.Partitions = append(f.Partitions, at)
-	}
+	return notes
 }
 
 // checkStreams reports streams groups whose members get no tasks.

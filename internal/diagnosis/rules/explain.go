@@ -20,10 +20,9 @@ type GroupSnapshot struct {
 	Progress     *Group      // State.Facts, completed by the coordinator and the leaders
 	Surroundings Surroundings
 	// Events is sorted by time. The events before Since are not reported, but can be cited as causes.
-	Events []*events.Event
-	Since  time.Time
-	// Unassigned is like Snapshot.Unassigned, for this group alone.
-	Unassigned []groups.GroupLag `json:",omitempty"`
+	Events       []*events.Event
+	Since        time.Time
+	Applications extension.Applications `json:",omitempty"`
 }
 
 // Explanation is the state of a consumer group with a diagnosis.
@@ -90,10 +89,12 @@ type PartitionExplanation struct {
 	NextTime     *time.Time `json:"nextRecordTime"` // timestamp of the first unconsumed record
 	LogEndTime   *time.Time `json:"logEndTime"`     // max timestamp
 
-	// records to the high watermark, from the log start if the commit is below it
+	// Lag and LagTime are those of groups.PartitionLag. StableLag is the part of Lag below the last stable offset.
 	Lag       int64           `json:"lag"`
-	StableLag int64           `json:"stableLag"`  // records to the last stable offset
-	LagTime   *groups.Seconds `json:"lagSeconds"` // age of the first record that is not consumed
+	StableLag int64           `json:"stableLag"`
+	LagTime   *groups.Seconds `json:"lagSeconds"`
+	// Ignored is set if the group no longer reads the topic.
+	Ignored bool `json:"ignored,omitempty"`
 	// UntilRetention is the minimum time until retention deletes the record at the committed offset.
 	UntilRetention *groups.Seconds `json:"untilRetentionSeconds"`
 	ProduceRate    *float64        `json:"producedPerSecond"` // records per second since the previous snapshot
@@ -126,14 +127,12 @@ type PartitionExplanation struct {
 	Verdict string `json:"verdict"`
 	Advice  string `json:"advice,omitempty"`
 
-	group   string
-	events  []*events.Event // about this partition, excluding other groups
-	removed *events.Event   // the last removal of the committed offset, or nil
-	// lagsByMarkers is set if the leader has found no record between the committed offset and the end.
-	lagsByMarkers    bool
-	consumedManually bool   // by a running consumer that uses assign()
-	trouble          string // Stalled, Blocked, FallingBehind or empty
-	mayBeReading     bool   // although trouble is Stalled
+	group            string
+	events           []*events.Event // about this partition, excluding other groups
+	removed          *events.Event   // the last removal of the committed offset, or nil
+	consumedManually bool            // by a running consumer that uses assign()
+	trouble          string          // Stalled, Blocked, FallingBehind or empty
+	mayBeReading     bool            // although trouble is Stalled
 }
 
 // NoSuchGroup returns the error for a group of which there is no trace, with a denial that may be the reason.

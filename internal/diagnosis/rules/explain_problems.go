@@ -15,12 +15,10 @@ func (x *Explanation) Facts() *Group {
 		Thorough: true,
 	}
 	for _, p := range x.Partitions {
-		position := Position{
-			TopicPartition: p.TopicPartition(), Leader: p.Leader, Offset: p.CommittedOffset, LogStart: p.LogStart, Lag: p.Lag,
-		}
-		if p.LagTime != nil {
-			position.LagTime = time.Duration(*p.LagTime)
-		}
+		position := PositionOf(groups.PartitionLag{
+			Topic: p.Topic, Partition: p.Partition, CommittedOffset: p.CommittedOffset, LogStart: p.LogStart,
+			HighWatermark: p.HighWatermark, Lag: p.Lag, LagTime: p.LagTime, Ignored: p.Ignored,
+		}, p.Leader)
 		if p.HighWatermark < 0 {
 			position.Leader = -1 // it has failed to respond once already
 		}
@@ -37,11 +35,9 @@ func (s *GroupSnapshot) Diagnose() Explanation {
 	x, facts := s.State, s.Progress
 	x.Partitions = slices.Clone(x.Partitions)
 	history := NewHistory(s.Events, x.At, s.Since)
-	x.Problems = append([]Finding{}, slices.Concat(history.Denials(facts), history.stopped(facts), history.Diagnose(facts))...)
-	for _, problem := range unassignedProblems(s.Unassigned, s.Events, x.At) {
-		problem.Fix = "" // it is the command that shows this explanation
-		x.Problems = append(x.Problems, problem)
-	}
+	history.Applications = s.Applications
+	x.Problems = append([]Finding{},
+		slices.Concat(history.Denials(facts), history.stopped(facts), history.Diagnose(facts), history.unassigned(facts))...)
 	x.observe(s)
 	x.applyEvents(s.Events, history.Resets(facts), s.Since)
 	consumed, troubled := facts.Consumed(), map[kafka.TopicPartition]string{}
@@ -63,9 +59,6 @@ func (s *GroupSnapshot) Diagnose() Explanation {
 		p := &x.Partitions[i]
 		p.consumedManually = x.ManualAssignment && consumed[p.TopicPartition()]
 		p.trouble, p.mayBeReading = troubled[p.TopicPartition()], mayBeReading[p.TopicPartition()]
-		// The leader also names no record if it cannot read the log, so a larger lag is not explained this way.
-		position := &facts.Positions[i]
-		p.lagsByMarkers = len(position.Ends) > 0 && position.Waiting.Offset < 0 && p.Lag > 0 && p.Lag < minBacklog
 		if progress := facts.Positions[i].Progress; progress != nil && progress.Offset == p.CommittedOffset {
 			p.CommittedSince = new(x.At.Add(-time.Duration(progress.ChangedMs) * time.Millisecond))
 		}

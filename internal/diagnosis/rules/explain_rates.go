@@ -23,8 +23,6 @@ func (o *observer) observeRates() {
 			byMember[p.MemberID] = sum
 			total.Add(pace)
 			lag += max(0, p.Lag)
-		} else if p.CommittedOffset < 0 {
-			unmeasuredLag += max(0, p.HighWatermark-p.LogStart) // the consumer may have to read all of it
 		} else {
 			unmeasuredLag += max(0, p.Lag)
 		}
@@ -35,7 +33,6 @@ func (o *observer) observeRates() {
 	case o.hasProblem(RecordsSkipped):
 		// The commits have passed over records, so their rate is not that at which the group consumes.
 	case slices.ContainsFunc(slices.Collect(maps.Values(byMember)), func(p Pace) bool { return p.isSlower() }):
-		o.observeRise(total)
 		o.observeSlowMembers(byMember, rates)
 	case unmeasuredLag > max(minBacklog, lag/10):
 		// Much of the lag is in partitions that do not advance, so the rates of the others say nothing about the group.
@@ -57,20 +54,6 @@ func (o *observer) observeRates() {
 }
 
 func isAboutEqual(a, b float64) bool { return min(a, b) >= lowerRate*max(a, b) }
-
-// observeRise reports that a group which falls behind would keep up with the writes of a few minutes ago.
-func (o *observer) observeRise(total Pace) {
-	const riseFactor = 2
-	wouldKeepUp := total.WrittenEarlier > 0 && total.Committed >= lowerRate*total.WrittenEarlier
-	if wouldKeepUp && total.WrittenLately >= riseFactor*total.WrittenEarlier {
-		o.add(Finding{
-			Check: "writes-have-risen", leads: true,
-			Summary: fmt.Sprintf("group %s falls behind because the writes have risen from %.1f to %.1f records per second within "+
-				"minutes; it commits %.1f", o.Group, total.WrittenEarlier, total.WrittenLately, total.Committed),
-			Advice: "stele clients shows who writes",
-		})
-	}
-}
 
 // observeSlowMembers reports a group of which at least one member is slower than the writes to its partitions.
 func (o *observer) observeSlowMembers(byMember map[string]Pace, rates string) {

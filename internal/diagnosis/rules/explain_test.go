@@ -95,7 +95,7 @@ func TestExplainVerdicts(t *testing.T) {
 	} {
 		p := well()
 		c.change(&p)
-		p.Measure(now)
+		measure(&p, now)
 		p.diagnose(true)
 		if p.Finding != c.finding || !strings.Contains(p.Verdict, c.words) {
 			t.Errorf("%s: %s: %s", name, p.Finding, p.Verdict)
@@ -109,7 +109,7 @@ func TestExplainVerdicts(t *testing.T) {
 	x.Partitions[0].TopicGone = true
 	x.Partitions[2].CommittedOffset, x.Partitions[2].EpochEnd = 100, 100
 	for i := range x.Partitions {
-		x.Partitions[i].Measure(now)
+		measure(&x.Partitions[i], now)
 	}
 	x.diagnose()
 	if x.Summary != "of 3 partitions: 1 topic-gone, 1 behind, 1 fine" || !strings.Contains(x.Verdict, "no longer exists") {
@@ -133,4 +133,16 @@ func TestLongestRetentionPredictsNoDeletion(t *testing.T) {
 	if left, ok := p.untilRetention(now); ok {
 		t.Errorf("deletion predicted in %v", left)
 	}
+}
+
+// measure sets the lag that a leader would report for a partition without markers.
+func measure(p *PartitionExplanation, now time.Time) {
+	if p.CommittedOffset < 0 {
+		return
+	}
+	measured := groups.PartitionLag{HighWatermark: p.HighWatermark, Lag: max(0, p.HighWatermark-max(p.CommittedOffset, p.LogStart))}
+	if measured.Lag == 0 {
+		measured.LagTime = new(groups.Seconds(0))
+	}
+	p.SetLag(measured, now)
 }

@@ -63,22 +63,22 @@ func (p *PartitionExplanation) atRisk() bool {
 	return p.UntilRetention != nil && time.Duration(*p.UntilRetention) < near
 }
 
-// Measure computes the lags and the time until retention.
-func (p *PartitionExplanation) Measure(now time.Time) {
-	if p.CommittedOffset < 0 || p.HighWatermark < 0 {
+// SetLag takes over the measured lag, and computes the stable lag and the time until retention.
+func (p *PartitionExplanation) SetLag(measured groups.PartitionLag, now time.Time) {
+	if measured.HighWatermark < 0 || p.HighWatermark < 0 {
 		return
 	}
-	from := max(p.CommittedOffset, p.LogStart)
-	p.Lag = max(0, p.HighWatermark-from)
-	if p.LastStableOffset >= 0 {
-		p.StableLag = max(0, p.LastStableOffset-from)
+	// The lag was measured later than the other offsets. Records that have arrived meanwhile are in no open transaction.
+	if p.LastStableOffset >= p.HighWatermark {
+		p.LastStableOffset = measured.HighWatermark
 	}
-	if p.Lag == 0 {
-		zero := groups.Seconds(0)
-		p.LagTime = &zero
-	} else if p.NextTime != nil {
-		age := groups.Seconds(max(0, now.Sub(*p.NextTime)))
-		p.LagTime = &age
+	p.HighWatermark, p.Lag, p.LagTime, p.Ignored = measured.HighWatermark, measured.Lag, measured.LagTime, measured.Ignored
+	if p.LastStableOffset >= 0 {
+		p.StableLag = max(0, p.Lag-max(0, p.HighWatermark-p.LastStableOffset))
+	}
+	// Apache Kafka does not know when a record has arrived.
+	if p.LagTime == nil && p.NextTime != nil {
+		p.LagTime = new(groups.Seconds(max(0, now.Sub(*p.NextTime))))
 	}
 	if left, ok := p.untilRetention(now); ok {
 		s := groups.Seconds(left)
@@ -184,6 +184,13 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 		}
 		p.setFinding(FindingUnavailable, cause+": the partition cannot be read or written",
 			fmt.Sprintf("stele topic describe %s shows its replicas, and what the election waits for", p.Topic))
+	case p.Ignored:
+		p.setFinding(FindingFine, "the group no longer reads this topic, or is declared not to commit in it", "")
+	case p.CommittedOffset < 0 && p.Lag > 0 && p.MemberID == "":
+		p.setFinding(FindingUnassigned, p.behind()+"; nothing is committed, and no member has this partition",
+			"start its consumers with auto.offset.reset=earliest; with latest they skip these records")
+	case p.CommittedOffset < 0 && p.trouble == GroupStalled:
+		p.setFinding(FindingStuck, p.behind()+"; nothing is committed", "")
 	case p.CommittedOffset < 0:
 		p.setFinding(FindingNoCommit, "nothing is committed: consumers start according to auto.offset.reset", "")
 		if p.MemberID != "" {
@@ -244,12 +251,18 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 	return true
 }
 
+// behind describes the lag, such as "5 records behind, the first of them 2m old".
+func (p *PartitionExplanation) behind() string {
+	text := humanize.Plural(int(p.Lag), "record") + " behind"
+	if p.LagTime != nil && p.Lag > 0 {
+		text += ", the first of them " + humanize.Duration(p.LagTime.OrZero()) + " old"
+	}
+	return text
+}
+
 // diagnoseProgress sets the finding for a valid committed offset, based on its lag.
 func (p *PartitionExplanation) diagnoseProgress(members bool) {
-	behind := humanize.Plural(int(p.Lag), "record") + " behind"
-	if p.LagTime != nil && p.Lag > 0 {
-		behind += ", the first of them " + humanize.Duration(time.Duration(*p.LagTime)) + " old"
-	}
+	behind := p.behind()
 	hasConsumer := p.MemberID != "" || p.consumedManually
 	switch {
 	case p.trouble == GroupStalled && p.mayBeReading && !p.atRisk():
@@ -289,9 +302,6 @@ func (p *PartitionExplanation) diagnoseProgress(members bool) {
 			"look at the producers' keys or partitioner; more members do not help, since one partition is read by one member")
 	case p.trouble == GroupFallingBehind:
 		p.setFinding(FindingFallingBehind, behind+", and the lag has been growing for minutes", "")
-	case p.lagsByMarkers:
-		p.setFinding(FindingBehind, fmt.Sprintf("it has read every record; its lag of %d consists of transaction markers or "+
-			"other offsets without a record", p.Lag), "")
 	case p.Lag > 0:
 		p.setFinding(FindingBehind, behind, "")
 		if p.ConsumeRate != nil && p.ProduceRate != nil {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -111,6 +112,12 @@ const (
 	PartitionsUnassigned = "partitions-unassigned"
 )
 
+// Values of Finding.Check for the expectations of declared applications.
+const (
+	ApplicationDelayed = "application-delayed"
+	ApplicationSilent  = "application-silent"
+)
+
 // Values of Finding.Check for the backup.
 const (
 	BackupOverdue     = "backup-overdue"
@@ -134,6 +141,7 @@ const (
 // Values of Finding.Check for the checks that the cluster runs on itself.
 const (
 	NotificationsFailing = "notifications-failing"
+	WatchFailed          = "watch-failed"
 	WatchIncomplete      = "watch-incomplete"
 )
 
@@ -171,11 +179,11 @@ func Checks() []string {
 		MirrorWritesStopped,
 		MirrorPointImpaired, MirrorPromotionUnfinished,
 		MirrorFailed, MirrorStalled, MirrorLagging, MirrorIncomplete, MirrorRecordsMissing,
-		GroupStopped, PartitionsUnassigned,
+		ApplicationDelayed, ApplicationSilent, GroupStopped, PartitionsUnassigned,
 		GroupRebalancing, GroupBlocked, GroupStalled, GroupFallingBehind, RecordsSkipped, OffsetsReset,
 		RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,
 		MinISRTooHigh, SingleRack, TopicLeaderSkew,
-		MaintenanceForgotten, RemovalUnfinished, MovesBlocked, NoSpareSpace, NotificationsFailing, WatchIncomplete,
+		MaintenanceForgotten, RemovalUnfinished, MovesBlocked, NoSpareSpace, NotificationsFailing, WatchFailed, WatchIncomplete,
 	}
 }
 
@@ -216,6 +224,11 @@ type Finding struct {
 	// Advice says what to do. Fix is the shell command for it, or "" if there is none.
 	Advice string `json:"advice"`
 	Fix    string `json:"fix,omitempty"`
+	// Declaration is set if the finding rests on a guess. It says which line in cluster.yaml replaces that guess.
+	Declaration string `json:"declaration,omitempty"`
+	// Application is the declared application that the finding is about, or "". Notify is the list `notify` of its entry.
+	Application string   `json:"application,omitempty"`
+	Notify      []string `json:"notify,omitempty"`
 	// URL leads to the explanation of Check. It is set only in the findings and risks of a Report.
 	URL string `json:"url,omitempty"`
 	// Nodes, Partitions and Groups identify the cause or the affected objects. A Report has at most maxListed of each.
@@ -309,9 +322,13 @@ func (l PartitionList) MarshalJSON() ([]byte, error) {
 
 // Report lists the findings, critical ones first and causes before their effects.
 type Report struct {
-	ClusterID string      `json:"clusterId"`
-	Findings  []Finding   `json:"findings"`
-	Unchecked []Unchecked `json:"unchecked"`
+	ClusterID string `json:"clusterId"`
+	// ClusterName is the setting cluster.name, or "".
+	ClusterName string `json:"clusterName,omitempty"`
+	// Applications has the declared applications, sorted by name.
+	Applications []applications.Status `json:"applications,omitempty"`
+	Findings     []Finding             `json:"findings"`
+	Unchecked    []Unchecked           `json:"unchecked"`
 	// Acknowledged has the findings that an operator has accepted. They are not in Findings.
 	Acknowledged []Acknowledged `json:"acknowledged"`
 	// Risks has what makes the cluster unfit for production although nothing is failing, and AcknowledgedRisks those that

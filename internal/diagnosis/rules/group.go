@@ -40,7 +40,11 @@ type Position struct {
 	Offset   int64 // the committed offset, or the start offset of a share group
 	LogStart int64
 	Lag      int64
-	LagTime  time.Duration // the age of the next record by its timestamp; 0 if unknown
+	LagTime  time.Duration // the delay; 0 if unknown
+	// Next is the offset of the first unread record. It is set only if Offset is -1 and Lag is positive.
+	Next int64 `json:",omitempty"`
+	// Ignored is set if the group no longer reads the topic.
+	Ignored bool `json:",omitempty"`
 	// Progress is set by snapshot.ReadProgress, and nil for a share group. Its offset can be newer than Offset.
 	Progress *extension.OffsetProgress
 	// Ends and Waiting are set by snapshot.ReadBacklogs.
@@ -48,6 +52,31 @@ type Position struct {
 	Waiting extension.WaitingRecord
 	// Transaction names the oldest open transaction; see Producer. The caller sets it if InTransaction.
 	Transaction string
+}
+
+// PositionOf returns the part of a Position that the measure of lag provides.
+func PositionOf(p groups.PartitionLag, leader int32) Position {
+	position := Position{
+		TopicPartition: p.TopicPartition(), Leader: leader, Offset: p.CommittedOffset, LogStart: p.LogStart, Lag: p.Lag,
+		LagTime: p.Delay(), Ignored: p.Ignored,
+	}
+	if p.CommittedOffset < 0 && p.Lag > 0 {
+		position.Next = p.HighWatermark - p.Lag
+	}
+	return position
+}
+
+// From returns the offset at which the group's next consumer would start, as far as that is known.
+func (p *Position) From() int64 { return max(p.Offset, p.Next) }
+
+// topics returns the topics that the group reads, sorted.
+func (g *Group) topics() (topics []string) {
+	for _, p := range g.Positions {
+		if !p.Ignored {
+			topics = append(topics, p.Topic)
+		}
+	}
+	return distinct(topics)
 }
 
 // Producer formats the owner of a transaction for Position.Transaction. transactionalID may be empty.
@@ -66,6 +95,8 @@ type History struct {
 	// Reads reports whether a group has an offset in a partition. If it is set, it rules out groups as the origin of a
 	// fetch.
 	Reads func(group string, at kafka.TopicPartition) bool
+	// Applications makes the advice for a denial a line for cluster.yaml.
+	Applications extension.Applications
 
 	now, since  time.Time
 	byGroup     map[string][]*events.Event
@@ -118,7 +149,7 @@ func (h *History) Diagnose(g *Group) []Finding {
 // warnings sets the fields that all problems of a group have in common.
 func (g *Group) warnings(found ...Finding) []Finding {
 	for i := range found {
-		found[i].Severity = Warning
+		found[i].Severity = cmp.Or(found[i].Severity, Warning)
 		found[i].Groups = append([]string{g.Name}, found[i].Rivals...)
 	}
 	return found
@@ -126,7 +157,7 @@ func (g *Group) warnings(found ...Finding) []Finding {
 
 // Mentions reports whether the events alone suggest a problem, so that it is worth collecting the facts of a group.
 func (h *History) Mentions(g *Group) bool {
-	hasChain := len(h.timeouts(g.Name)) >= minTimeouts || len(h.visits(g.Name)) >= minVisits || h.backOffLoop(g) != nil
+	hasChain := len(h.timeouts(g.Name)) >= minTimeouts || len(h.visits(g.Name)) >= minVisits
 	if hasChain || len(h.rejoins(g.Name)) > 0 || len(h.replacements(g.Name)) > 0 {
 		return true
 	}

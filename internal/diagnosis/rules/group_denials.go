@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -80,7 +81,7 @@ func (h *History) Denials(g *Group) []Finding {
 	if len(open) == 0 {
 		return nil
 	}
-	problem, d := describeDenials(open), open[len(open)-1]
+	problem, d := h.describeDenials(open), open[len(open)-1]
 	problem.Summary = fmt.Sprintf("a consumer of group %s is denied access: %s may not read %s %s", g.Name, d.Principal,
 		strings.ToLower(d.ResourceType), d.Resource)
 	if d.Group != "" {
@@ -101,14 +102,14 @@ func (g *Group) readsDespite(d denial) bool {
 func (h *History) LastTopicDenial() (Finding, bool) {
 	for _, d := range slices.Backward(h.openDenials()) {
 		if d.Topic != "" && h.now.Sub(d.Time) < RecentTime {
-			return describeDenials([]denial{d}), true
+			return h.describeDenials([]denial{d}), true
 		}
 	}
 	return Finding{}, false
 }
 
 // describeDenials returns a problem without its summary.
-func describeDenials(open []denial) Finding {
+func (h *History) describeDenials(open []denial) Finding {
 	const maxCommands = 3
 	problem := Finding{Check: GroupDenied, Time: open[len(open)-1].Time, Advice: "if it should have access, grant it"}
 	var commands []string
@@ -125,5 +126,9 @@ func describeDenials(open []denial) Finding {
 		}
 	}
 	problem.Fix = strings.Join(commands, " && ")
+	last := open[len(open)-1]
+	if a := h.Applications.OfPrincipal(last.Principal); a != nil && last.Reason != events.DenyACL {
+		adviseEntry(&problem, a, []activity.Denial{{Operation: "READ", ResourceType: last.ResourceType, Resource: last.Resource}})
+	}
 	return problem
 }

@@ -115,6 +115,9 @@ func (h *History) skipped(g *Group, resets []Reset) []Finding {
 		problem.Doubtful = true
 		lines = append(lines, "a single offset per partition may be a transaction marker, and not a record")
 	}
+	if !g.isOfConsole() {
+		problem.Severity = Critical
+	}
 	problem.Evidence = append(lines, problem.Evidence...)
 	problem.Advice = advice + "; " + failInsteadAdvice
 	return []Finding{problem}
@@ -153,7 +156,7 @@ func (h *History) expired(g *Group, skipped []Finding) []Finding {
 	problem := Finding{Check: RecordsExpired, Time: h.now, Doubtful: true}
 	causes, total := losses{}, int64(0)
 	for _, p := range g.Positions {
-		if p.Offset >= 0 && p.Offset < p.LogStart && !reported[p.TopicPartition] {
+		if p.Offset >= 0 && p.Offset < p.LogStart && !p.Ignored && !reported[p.TopicPartition] {
 			problem.Partitions = append(problem.Partitions, p.TopicPartition)
 			causes.add(h.deletionOf(p.TopicPartition, p.Offset), p.Topic, p.LogStart-p.Offset)
 			total += p.LogStart - p.Offset

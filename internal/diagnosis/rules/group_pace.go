@@ -1,9 +1,11 @@
 package rules
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -12,6 +14,10 @@ const (
 	minPaceSpan = 30 * time.Second
 	// lately is the time that Pace.WrittenLately covers.
 	lately = 20 * time.Second
+	// maxTrendAge is the oldest commit that says something about the present.
+	maxTrendAge = 10 * time.Minute
+	// FallingBehindDelay is the delay from which a group that is slower than the writes is reported.
+	FallingBehindDelay = 3 * time.Minute
 )
 
 // Pace compares the writes to partitions with a group's commits. Rates are records per second.
@@ -21,8 +27,6 @@ type Pace struct {
 	Span               time.Duration
 	// WrittenLately covers the last 20 seconds. It is below Written after a burst.
 	WrittenLately float64
-	// WrittenEarlier covers the oldest half minute of the last ten minutes, as far as the leader knows them.
-	WrittenEarlier float64
 	// Backlog is the lag at the last commit. Unlike the current lag, it does not depend on the commit interval.
 	Backlog float64
 }
@@ -49,7 +53,6 @@ func (p *Pace) Add(other Pace) {
 	p.Written += other.Written
 	p.Committed += other.Committed
 	p.WrittenLately += other.WrittenLately
-	p.WrittenEarlier += other.WrittenEarlier
 	p.Backlog += other.Backlog
 	p.Span = max(p.Span, other.Span)
 }
@@ -76,20 +79,12 @@ func (p *Position) Pace() (pace Pace, ok bool) {
 	endLately, _ := p.endAt(lately.Milliseconds())
 	span := millis(from.AgoMs - lastMs)
 	return Pace{
-		Span:           span,
-		Written:        (endAfter - endBefore) / span.Seconds(),
-		Committed:      float64(p.Progress.Offset-from.Offset) / span.Seconds(),
-		WrittenLately:  (float64(p.Ends[len(p.Ends)-1].HighWatermark) - endLately) / lately.Seconds(),
-		WrittenEarlier: p.writtenEarlier(),
-		Backlog:        max(0, endAfter-float64(p.Progress.Offset)),
+		Span:          span,
+		Written:       (endAfter - endBefore) / span.Seconds(),
+		Committed:     float64(p.Progress.Offset-from.Offset) / span.Seconds(),
+		WrittenLately: (float64(p.Ends[len(p.Ends)-1].HighWatermark) - endLately) / lately.Seconds(),
+		Backlog:       max(0, endAfter-float64(p.Progress.Offset)),
 	}, true
-}
-
-func (p *Position) writtenEarlier() float64 {
-	fromMs := min(p.Ends[0].AgoMs, (10 * time.Minute).Milliseconds())
-	from, _ := p.endAt(fromMs)
-	to, _ := p.endAt(max(0, fromMs-minPaceSpan.Milliseconds()))
-	return (to - from) / minPaceSpan.Seconds()
 }
 
 // unwrittenFor returns for how long no record has been written to the partition, at least. It is 0 if that is unknown.
@@ -108,4 +103,50 @@ func (p *Position) beganWithOlderRecords(ago time.Duration) bool {
 	const margin = 100 // records; the end is only an estimate
 	end, known := p.endAt(ago.Milliseconds())
 	return known && p.Progress != nil && float64(p.Progress.First.Offset+margin) < end
+}
+
+// endAt estimates the high watermark at a time in the past. ok is false if the leader has no sample that old.
+func (p *Position) endAt(agoMs int64) (end float64, ok bool) {
+	// The leader drops samples as they age, and takes none while nothing is written. So the growth between two samples
+	// happened shortly before the second one.
+	const longestStepMs = 35_000
+	for i := len(p.Ends) - 1; i > 0; i-- {
+		older, newer := p.Ends[i-1], p.Ends[i]
+		if older.AgoMs < agoMs {
+			continue
+		}
+		step := max(1, min(older.AgoMs-newer.AgoMs, longestStepMs))
+		missing := min(1, max(0, float64(agoMs-newer.AgoMs)/float64(step)))
+		return float64(newer.HighWatermark) - missing*float64(newer.HighWatermark-older.HighWatermark), true
+	}
+	return 0, false
+}
+
+// slowConsumerAdvice says what to do about consumers that run, but do not keep up.
+const slowConsumerAdvice = "this may be a peak that will pass, or a quota, a slow broker, the network or small fetch sizes may " +
+	"hold the consumers back; if they are busy processing, reduce the processing time per record, or add consumers " +
+	"(at most one per partition)"
+
+// fallingBehind reports the partitions in which a running group has a delay of minutes, and is still slower than the writes.
+func (h *History) fallingBehind(g *Group) []Finding {
+	problem := Finding{Check: GroupFallingBehind, Time: h.now, Advice: slowConsumerAdvice}
+	var total Pace
+	var lag int64
+	var delay time.Duration
+	consumed := g.Consumed()
+	for _, p := range g.Positions {
+		if pace, ok := p.Pace(); ok && pace.isSlower() && p.LagTime >= FallingBehindDelay && consumed[p.TopicPartition] {
+			problem.Partitions = append(problem.Partitions, p.TopicPartition)
+			total.Add(pace)
+			lag, delay = lag+p.Lag, max(delay, p.LagTime)
+		}
+	}
+	if len(problem.Partitions) == 0 {
+		return nil
+	}
+	problem.Summary = fmt.Sprintf("group %s is falling behind in %s, where records wait for %s", g.Name,
+		g.where(problem.Partitions), humanize.Duration(delay))
+	problem.Evidence = []string{fmt.Sprintf("in the last %s, %.1f records per second were written there and %.1f consumed; the lag is %s",
+		humanize.Duration(total.Span), total.Written, total.Committed, records(lag))}
+	return []Finding{problem}
 }

@@ -295,7 +295,7 @@ func (h *History) timingOut(g *Group, chain []membership) Finding {
 	problem.Advice = advice
 	if stuck := h.addStuck(&problem, g, chain); stuck != nil {
 		problem.Advice += fmt.Sprintf("; also check whether it fails or hangs on the record at offset %d or one of the next",
-			max(stuck.Progress.Offset, stuck.offsetToSkip()))
+			max(stuck.From(), stuck.offsetToSkip()))
 		problem.Advice += skipAdvice(g, stuck)
 	}
 	return problem
@@ -313,7 +313,7 @@ func (h *History) joiningAndLeaving(g *Group, chain []membership) Finding {
 func (h *History) addCrashAdvice(problem *Finding, g *Group, chain []membership) {
 	if stuck := h.addStuck(problem, g, chain); stuck != nil {
 		problem.Advice = fmt.Sprintf("it may crash on the record at offset %d or one of the next, each time it starts%s; "+
-			"otherwise %s", max(stuck.Progress.Offset, stuck.offsetToSkip()), skipAdvice(g, stuck), problem.Advice)
+			"otherwise %s", max(stuck.From(), stuck.offsetToSkip()), skipAdvice(g, stuck), problem.Advice)
 	}
 }
 
@@ -341,33 +341,25 @@ func skipAdvice(g *Group, stuck *Position) string {
 const skipCaveats = "but change --offset if the application's error names a later one, " +
 	"and first create the --copy-to topic if it is missing"
 
-// addStuck adds to the problem of a chain the partition in which none of its members has made progress, and returns it. It
-// returns nil if there is none.
-func (h *History) addStuck(problem *Finding, g *Group, chain []membership) *Position {
-	stuck := h.unchangedThrough(g, chain)
-	if stuck == nil {
-		return nil
-	}
-	where := fmt.Sprintf("offset %d of %s", stuck.Progress.Offset, stuck.TopicPartition)
-	problem.Evidence = append(problem.Evidence, "none of those members has committed past "+where+", and records are waiting")
+// addStuck adds to the problem of a chain the partition whose next record none of its members has got past, and returns it. It
+// returns nil if there is none. Only this is evidence that a record fails.
+func (h *History) addStuck(problem *Finding, g *Group, chain []membership) (stuck *Position) {
 	// A record that has only just arrived says nothing. The last two members must both have had the chance to read it.
 	sinceSecondLast := h.now.Sub(chain[len(chain)-2].joined)
-	if len(stuck.Ends) > 0 && stuck.Waiting.Offset >= 0 && stuck.readableFor(stuck.Waiting.Offset) >= sinceSecondLast {
-		problem.Summary += "; the group is stuck at " + where
-		problem.Partitions = []kafka.TopicPartition{stuck.TopicPartition}
-	}
-	return stuck
-}
-
-// unchangedThrough returns the partition with the most lag among those whose committed offset has not changed since the first
-// of the memberships ended, or nil.
-func (h *History) unchangedThrough(g *Group, chain []membership) (stuck *Position) {
 	for i := range g.Positions {
 		p := &g.Positions[i]
-		isUnchanged := p.Progress != nil && h.ago(p.Progress.ChangedMs).Before(chain[0].left.Time)
-		if isUnchanged && p.Lag > 0 && !p.InTransaction() && (stuck == nil || p.Lag > stuck.Lag) {
+		isUnchanged := g.unchangedFor(p) > h.now.Sub(chain[0].left.Time)
+		hasWaited := len(p.Ends) > 0 && p.Waiting.Offset >= 0 && max(p.readableFor(p.Waiting.Offset), p.LagTime) >= sinceSecondLast
+		isWorst := stuck == nil || p.Lag > stuck.Lag
+		if isUnchanged && hasWaited && isWorst && p.Lag > 0 && !p.InTransaction() && g.commitsIn(p.Topic) && !g.Share {
 			stuck = p
 		}
+	}
+	if stuck != nil {
+		where := fmt.Sprintf("offset %d of %s", stuck.From(), stuck.TopicPartition)
+		problem.Summary += "; the group is stuck at " + where
+		problem.Evidence = append(problem.Evidence, "none of those members has committed past "+where+", and records are waiting")
+		problem.Partitions = []kafka.TopicPartition{stuck.TopicPartition}
 	}
 	return stuck
 }

@@ -53,28 +53,12 @@ func (g *Group) commitInterval() (shortest time.Duration, known bool) {
 }
 
 // patience returns how long records may wait for the group's next commit.
-func (h *History) patience(g *Group) time.Duration {
+func (g *Group) patience() time.Duration {
 	if g.Share {
 		return shareStallTime
 	}
-	interval, known := g.commitInterval()
-	if !known {
-		interval = h.timeToFirstCommit(g)
-	}
+	interval, _ := g.commitInterval() // 0 after the first commit
 	return max(stallTime, 2*interval)
-}
-
-// timeToFirstCommit returns how long after its last member joined a group made its only commit, or 0 if that is unknown.
-// A consumer that commits every few minutes would otherwise count as stuck until its second commit.
-func (h *History) timeToFirstCommit(g *Group) time.Duration {
-	committed := h.now.Add(-g.lastCommit())
-	joined := lastEvent(h.byGroup[g.Name], func(e *events.Event) bool {
-		return e.Kind == events.MemberJoined && e.Time.Before(committed)
-	})
-	if joined == nil {
-		return 0
-	}
-	return min(committed.Sub(joined.Time), maxCommitInterval)
 }
 
 // lastCommit returns the time since the group last committed any offset.
@@ -139,7 +123,12 @@ func (g *Group) isSuspect(p *Position) bool {
 	if g.Share {
 		return p.Lag > 0
 	}
-	return p.Lag > 0 && p.Progress != nil && (millis(p.Progress.ChangedMs) >= stallTime || mayFallBehind(p))
+	return p.Lag > 0 && (g.unchangedFor(p) >= stallTime || p.LagTime >= FallingBehindDelay)
+}
+
+// commitsIn reports whether the group has committed in any partition of a topic. If not, it may keep its offsets elsewhere.
+func (g *Group) commitsIn(topic string) bool {
+	return slices.ContainsFunc(g.Positions, func(p Position) bool { return p.Topic == topic && p.Offset >= 0 })
 }
 
 // HasSuspects reports whether it is worth describing the members of the group, once snapshot.ReadProgress has run.
@@ -154,7 +143,7 @@ func (p *Position) InTransaction() bool {
 		return false
 	}
 	stable := p.Ends[len(p.Ends)-1].LastStableOffset
-	return p.Offset <= stable && stable <= p.Waiting.Offset
+	return p.From() <= stable && stable <= p.Waiting.Offset
 }
 
 // readableFor returns for how long the record at offset has been readable, at least.
@@ -184,7 +173,7 @@ type stall struct {
 // findStalls returns the stalls of a group. Records count as waiting only while all of this holds: they are readable,
 // the offset has not changed, the consumer is running, and this coordinator could accept its commit.
 func (h *History) findStalls(g *Group) (found []stall) {
-	owners, manual, patience := g.owners(), g.manualTopics(), h.patience(g)
+	owners, manual, patience := g.owners(), g.manualTopics(), g.patience()
 	joined := map[string]time.Time{}
 	for _, e := range h.byGroup[g.Name] {
 		if e.Kind == events.MemberJoined {
@@ -193,7 +182,7 @@ func (h *History) findStalls(g *Group) (found []stall) {
 	}
 	for i := range g.Positions {
 		p := &g.Positions[i]
-		if len(p.Ends) == 0 || p.Waiting.Offset < 0 {
+		if len(p.Ends) == 0 || p.Waiting.Offset < 0 || p.Lag == 0 {
 			continue
 		}
 		s := stall{Position: p, owner: owners[p.TopicPartition], waited: p.readableFor(p.Waiting.Offset)}
@@ -206,6 +195,8 @@ func (h *History) findStalls(g *Group) (found []stall) {
 		case g.Share && p.Waiting.AcknowledgedMs >= 0:
 			s.waited = min(s.waited, millis(p.Waiting.AcknowledgedMs))
 		case g.Share: // no member fetches at all
+		case p.Offset < 0 && s.owner != nil && g.commitsIn(p.Topic):
+			s.waited = min(s.waited, p.LagTime, g.CoordinatorAge)
 		case p.Progress == nil || p.Progress.Offset != p.Offset:
 			continue // the offset was committed between our queries
 		default:
@@ -276,26 +267,9 @@ func longestFirst(stalls []stall) (partitions []kafka.TopicPartition) {
 // next, and Kafka Connect for a minute.
 const minBlockedTime = 150 * time.Second
 
-// transactionPatience returns how long a transaction may hide records of the partition: twice as long as an earlier
-// transaction has in the leader's history, and at least minBlockedTime.
-func (p *Position) transactionPatience() time.Duration {
-	patience := minBlockedTime
-	var opened *extension.PastEnd
-	for i, end := range p.Ends {
-		if opened != nil && end.LastStableOffset > opened.LastStableOffset {
-			patience = max(patience, 2*millis(opened.AgoMs-end.AgoMs))
-			opened = nil
-		}
-		if opened == nil && end.LastStableOffset < end.HighWatermark {
-			opened = &p.Ends[i]
-		}
-	}
-	return patience
-}
-
 func (h *History) blockedProblem(g *Group, blocked []stall) Finding {
 	problem := Finding{Check: GroupBlocked, Time: h.now, Partitions: longestFirst(blocked)}
-	problem.isRoutine = !slices.ContainsFunc(blocked, func(s stall) bool { return s.waited >= s.transactionPatience() })
+	problem.isRoutine = !slices.ContainsFunc(blocked, func(s stall) bool { return s.waited >= minBlockedTime })
 	var producers []string
 	byProducer := map[string][]stall{}
 	for _, s := range blocked {
@@ -331,13 +305,13 @@ func (h *History) stuckProblem(g *Group, stuck []stall) Finding {
 	first := stuck[0]
 	where := "in " + g.where(problem.Partitions)
 	if len(stuck) == 1 {
-		where = fmt.Sprintf("at offset %d of %s", first.Offset, first.TopicPartition)
+		where = fmt.Sprintf("at offset %d of %s", first.From(), first.TopicPartition)
 	}
 	waited := "for at least " + humanize.Duration(first.waited)
 	problem.Summary = fmt.Sprintf("group %s has been stuck %s %s", g.Name, where, waited)
-	problem.Advice = "read that consumer's log: it may fail on this record again and again, wait for another system, " +
-		"or have paused the partition; this command shows the record and offers to skip it, " + skipCaveats
-	problem.Fix = groups.SkipCommand(g.Name, first.TopicPartition, first.offsetToSkip(), "--copy-to", groups.DeadLetterTopic(first.Topic))
+	// Nothing here shows that a record fails. A command that skips it would also skip a long job that is still running.
+	problem.Advice = "read that consumer's log: it may be busy with a long job, wait for another system, have paused the " +
+		"partition, or fail on a record again and again; only in the last case, see " + DocsURL + "how-to/stuck-consumer/"
 	if g.Share {
 		problem.Fix = fmt.Sprintf("stele consume --partition %d --from %d --count 1 -- %s", first.Partition,
 			first.Waiting.Offset, humanize.ShellQuote(first.Topic))
@@ -346,10 +320,10 @@ func (h *History) stuckProblem(g *Group, stuck []stall) Finding {
 		return problem
 	}
 	if g.IsRebalancing() {
-		problem.Advice, problem.Fix = "its members cannot go on until the rebalance has finished", ""
+		problem.Advice = "its members cannot go on until the rebalance has finished"
 		return problem
 	}
-	if !slices.ContainsFunc(stuck, func(s stall) bool { return s.Lag != 1 }) {
+	if !slices.ContainsFunc(stuck, func(s stall) bool { return s.Lag != 1 || s.Offset < 0 }) {
 		return offByOne(problem, g, len(stuck))
 	}
 	if at := slices.IndexFunc(g.Silent, func(m extension.SilentMember) bool {
@@ -360,7 +334,6 @@ func (h *History) stuckProblem(g *Group, stuck []stall) Finding {
 			"session timeout of %s", first.owner.ClientID, humanize.Millis(silent.SilentMs), humanize.Millis(silent.TimeoutMs))
 		problem.Advice = "that consumer has stopped, hangs or cannot reach the coordinator: start it again, or wait; a member " +
 			"with a group.instance.id does not leave when it stops"
-		problem.Fix = ""
 		return problem
 	}
 	interval, known := g.commitInterval()
@@ -379,16 +352,7 @@ func (h *History) stuckProblem(g *Group, stuck []stall) Finding {
 			"the group has committed nothing for %s; its commits used to be %s apart",
 			humanize.Duration(sinceCommit), humanize.Duration(interval)))
 		// Clients fetch ahead of their application, so a broker cannot tell whether the records are being processed.
-		// A member that keeps being removed from the group may well commit, and have its commits rejected.
-		if newcomer := h.joinedSinceCommit(g, stuck); newcomer != nil && len(h.timeouts(g.Name)) == 0 {
-			problem.Summary = fmt.Sprintf("group %s has committed nothing %s since client %s joined it, %s", g.Name, where,
-				newcomer.ClientID, waited)
-			problem.MayBeReading = true
-			problem.Advice = "no commit of that member has been accepted: if it processes the records and sends none, set " +
-				"enable.auto.commit=true or commit in the application, or a restart repeats them; otherwise " + problem.Advice
-		} else {
-			problem.Advice = "unless it still processes records and has only stopped committing, " + problem.Advice
-		}
+		problem.Advice = "unless it still processes records and has only stopped committing, " + problem.Advice
 	default:
 		problem.MayBeReading = true
 		problem.Summary = fmt.Sprintf("group %s has committed no progress %s %s, while records are waiting", g.Name,
@@ -411,24 +375,8 @@ func offByOne(problem Finding, g *Group, partitions int) Finding {
 		return problem
 	}
 	// A consumer that fails on a record would hardly do so on the last one of several partitions.
-	problem.Advice, problem.Fix, problem.Evidence = "most likely "+advice, "", nil
+	problem.Advice, problem.Evidence = "most likely "+advice, nil
 	return problem
-}
-
-// joinedSinceCommit returns an owner of the stalled partitions if all of them have joined after the group's last commit, as
-// when a new release of the application no longer commits. Otherwise it returns nil.
-func (h *History) joinedSinceCommit(g *Group, stuck []stall) *groups.GroupMember {
-	committed := h.now.Add(-g.lastCommit())
-	newcomers := map[string]bool{}
-	for _, e := range h.byGroup[g.Name] {
-		if e.Kind == events.MemberJoined && e.Time.After(committed) {
-			newcomers[e.Details["member"]] = true
-		}
-	}
-	if slices.ContainsFunc(stuck, func(s stall) bool { return s.owner == nil || !newcomers[s.owner.MemberID] }) {
-		return nil
-	}
-	return stuck[0].owner
 }
 
 func (h *History) describeStall(g *Group, s stall) string {
@@ -440,16 +388,19 @@ func (h *History) describeStall(g *Group, s stall) string {
 		return fmt.Sprintf("%s: %s waiting from offset %d for at least %s; %s", s.TopicPartition, records(s.Lag),
 			s.Offset, humanize.Duration(s.waited), symptom)
 	}
-	since := humanize.Time(new(h.ago(s.Progress.ChangedMs)))
-	if millis(s.Progress.ChangedMs) > g.CoordinatorAge {
-		since = "at least " + since // compaction may have removed earlier commits of the same offset
+	position := "no offset is committed"
+	if s.Progress != nil {
+		since := humanize.Time(new(h.ago(s.Progress.ChangedMs)))
+		if millis(s.Progress.ChangedMs) > g.CoordinatorAge {
+			since = "at least " + since // compaction may have removed earlier commits of the same offset
+		}
+		position = fmt.Sprintf("at offset %d since %s", s.Offset, since)
 	}
 	consumer := "its consumer uses assign(), and is not a member"
 	if s.owner != nil {
 		consumer = fmt.Sprintf("owned by %s (member %s)", events.Client(s.owner.ClientID, s.owner.Host), s.owner.MemberID)
 	}
-	return fmt.Sprintf("%s: at offset %d since %s, with %s uncommitted; %s", s.TopicPartition, s.Offset, since,
-		records(s.Lag), consumer)
+	return fmt.Sprintf("%s: %s, with %s uncommitted; %s", s.TopicPartition, position, records(s.Lag), consumer)
 }
 
 // maxBacklogs limits the partitions of one group that snapshot.ReadBacklogs asks about. Each adds up to 2 kB to a response.
@@ -471,7 +422,7 @@ func (g *Group) SelectBacklogs() []*Position {
 	for i := range g.Positions {
 		switch p := &g.Positions[i]; {
 		case p.Leader < 0:
-		case !consumed[p.TopicPartition] || p.Offset < 0:
+		case !consumed[p.TopicPartition]:
 			if wantsAll {
 				others = append(others, p)
 			}

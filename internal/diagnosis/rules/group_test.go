@@ -123,7 +123,7 @@ func (s *scene) usesAssign() {
 func (s *scene) trend(ends ...int64) {
 	p := &s.Positions[0]
 	p.Progress.Earlier = []extension.PastOffset{{AgoMs: 10_000, Offset: 990}, {AgoMs: 100_000, Offset: 900}, {AgoMs: 200_000, Offset: 800}}
-	p.Lag, p.Waiting.Offset, p.Ends = ends[3]-1000, 1000, nil
+	p.Lag, p.LagTime, p.Waiting.Offset, p.Ends = ends[3]-1000, 4*time.Minute, 1000, nil
 	for i, end := range ends {
 		p.Ends = append(p.Ends, extension.PastEnd{AgoMs: int64(3-i) * 100_000, HighWatermark: end, LastStableOffset: end})
 	}
@@ -244,8 +244,8 @@ func TestOnlyRepeatedOrEndlessRebalancesAreReportedWithTheirClient(t *testing.T)
 		"it crashes on the same record each time": {func(s *scene) {
 			s.Members = nil
 			s.visits(12, 3, 3, "app", events.LeaveRequested)
-			s.Positions[0].Lag, s.Positions[0].Progress.ChangedMs = 700, 59_500
-		}, GroupRebalancing, "crash on the record at offset 1000|--topic t:0 --copy-to t.dead`"},
+			s.stuck(0, 60, 60)
+		}, GroupRebalancing, "crash on the record at offset 5|--topic t:0 --offset 5 --copy-to t.dead`"},
 		"records have waited through a crash loop": {func(s *scene) {
 			s.Members = nil
 			s.visits(12, 3, 3, "app", events.LeaveRequested)
@@ -327,11 +327,6 @@ func TestAStallNeedsWaitingRecordsAndARunningConsumer(t *testing.T) {
 			s.stuck(1, 70, 70)
 			s.commitsAt(70)
 		}, GroupStalled, "has committed no progress|whether it is stuck is unknown"},
-		"the only commit came three minutes after the start": {func(s *scene) {
-			s.stuck(1, 170, 170)
-			s.commitsAt(170)
-			s.join(350, "app", "m")
-		}, "", ""},
 		"the owner has just started": {func(s *scene) {
 			s.stuck(1, 9000, 9000)
 			s.join(10, "app", "m")
@@ -405,7 +400,7 @@ func TestAStallNeedsWaitingRecordsAndARunningConsumer(t *testing.T) {
 			s.Share = true
 		}, "", ""},
 		"the lag keeps growing": {
-			func(s *scene) { s.trend(900, 1200, 1500, 1800) }, GroupFallingBehind, "3.0 records per second were written",
+			func(s *scene) { s.trend(900, 1200, 1500, 1800) }, GroupFallingBehind, "records per second were written there and 1.0 consumed",
 		},
 		"a burst is being worked off": {func(s *scene) { s.trend(700, 800, 5000, 5010) }, "", ""},
 		"the lag is large but steady": {func(s *scene) { s.trend(1700, 1800, 1900, 2000) }, "", ""},

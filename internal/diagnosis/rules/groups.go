@@ -1,12 +1,9 @@
 package rules
 
 import (
-	"cmp"
-	"fmt"
-	"maps"
 	"slices"
-	"time"
 
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/javahash"
@@ -36,11 +33,8 @@ func (s *Snapshot) groupProblems() map[string][]Finding {
 	}
 	problems := map[string][]Finding{}
 	for _, g := range s.ExaminedGroups {
-		stopped := history.stopped(g)
-		if incident := s.OpenCrashLoop(g.Name); incident != nil && len(stopped) == 0 {
-			stopped = history.stillCrashing(g, incident)
-		}
-		problems[g.Name] = slices.DeleteFunc(append(stopped, history.Diagnose(g)...), func(p Finding) bool {
+		found := slices.Concat(history.stopped(g), history.unassigned(g), history.Diagnose(g))
+		problems[g.Name] = slices.DeleteFunc(found, func(p Finding) bool {
 			// What one of several groups has done is reported once, for the first of them.
 			isRepeated := len(p.Rivals) > 0 && p.Rivals[0] < g.Name
 			// checkRetention reports expired records, also for Apache Kafka and for groups that were not examined.
@@ -57,7 +51,18 @@ func (s *Snapshot) checkGroups() (found []Finding) {
 	problems, offsetsPartitions := s.groupProblems(), s.PartitionCounts()[kafka.GroupTopic]
 	for _, g := range s.ExaminedGroups {
 		group := g.Name
+		application := s.Declared.Applications.OfGroup(group)
+		if application != nil && application.TemporaryGroups {
+			continue
+		}
 		for _, f := range problems[group] {
+			isGuess := slices.Contains(groupGuesses, f.Check)
+			if isGuess && s.hasExpectation(group) {
+				continue
+			}
+			if isGuess {
+				f.Declaration = applications.ExpectationAdvice(s.Declared.Applications, group, g.topics())
+			}
 			f.coordinator, f.offsetsIn = &g.Coordinator, offsetsPartition(group, offsetsPartitions)
 			for _, m := range g.Members {
 				f.members = append(f.members, events.Client(m.ClientID, m.Host))
@@ -95,90 +100,6 @@ func (s *Snapshot) PartitionCounts() map[string]int32 {
 		counts[p.ID.Topic]++
 	}
 	return counts
-}
-
-// partitionsAddedAt returns when partitions were last added to each topic, as far as the recent events show.
-func partitionsAddedAt(recorded []*events.Event) map[string]time.Time {
-	addedAt := map[string]time.Time{}
-	for _, e := range recorded {
-		if e.Reason == events.PartitionsAdded {
-			addedAt[e.Topic] = e.Time
-		}
-	}
-	return addedAt
-}
-
-// unassignedNotes describes the groups whose members have not noticed that partitions were added to their topic.
-func (s *Snapshot) unassignedNotes() (notes []string) {
-	const noticeTime = 30 * time.Second
-	addedAt := partitionsAddedAt(s.Recent)
-	counts := s.PartitionCounts()
-	for _, g := range s.ExaminedGroups {
-		assigned := map[string]int32{}
-		for _, m := range g.Members {
-			for topic, partitions := range m.Assigned {
-				assigned[topic] += int32(len(partitions))
-			}
-		}
-		for _, topic := range slices.Sorted(maps.Keys(addedAt)) {
-			waited := s.Now.Sub(addedAt[topic])
-			if !g.Share && assigned[topic] > 0 && assigned[topic] < counts[topic] && waited >= noticeTime {
-				notes = append(notes, fmt.Sprintf("group %s has assigned only %d of the %d partitions of %s, to which some were "+
-					"added %s ago; consumers notice that only when they refresh their metadata (metadata.max.age.ms)", g.Name,
-					assigned[topic], counts[topic], topic, humanize.Duration(waited)))
-			}
-		}
-	}
-	return notes
-}
-
-// slowGroupNotes describes the groups that are slower than the writes, but not yet for long enough to be a finding.
-func (s *Snapshot) slowGroupNotes() (notes []string) {
-	problems := s.groupProblems()
-	for _, g := range s.ExaminedGroups {
-		if len(problems[g.Name]) > 0 {
-			continue
-		}
-		var slow []kafka.TopicPartition
-		var total Pace
-		consumed, written := g.Consumed(), map[kafka.TopicPartition]float64{}
-		for _, p := range g.Positions {
-			pace, ok := p.Pace()
-			if ok {
-				written[p.TopicPartition] = pace.Written
-			}
-			if ok && pace.isSlower() && consumed[p.TopicPartition] {
-				slow = append(slow, p.TopicPartition)
-				total.Add(pace)
-			}
-		}
-		if len(slow) > 0 {
-			notes = append(notes, fmt.Sprintf("group %s has been consuming more slowly than records are written in %s: %.1f "+
-				"records per second were written there and %.1f committed over the last %s%s; see `stele group explain %s`", g.Name,
-				namePartitions(slow), total.Written, total.Committed, humanize.Duration(total.Span),
-				prefixed("; ", describeSkew(slow, written)), operand(g.Name)))
-		}
-	}
-	return notes
-}
-
-// describeSkew names the busiest of the slow partitions if it gets far more records than the others of its topic, and
-// otherwise returns "". written has records per second, for the partitions whose rate is known. slow is not empty.
-func describeSkew(slow []kafka.TopicPartition, written map[kafka.TopicPartition]float64) string {
-	const factor = 5
-	busiest := slices.MaxFunc(slow, func(a, b kafka.TopicPartition) int { return cmp.Compare(written[a], written[b]) })
-	elsewhere, others := 0.0, 0
-	for tp, rate := range written {
-		if tp.Topic == busiest.Topic && tp != busiest {
-			elsewhere += rate
-			others++
-		}
-	}
-	if others == 0 || written[busiest] < factor*elsewhere/float64(others) {
-		return ""
-	}
-	return fmt.Sprintf("%s alone gets %.1f, and %s of the topic %.1f on average, so look at the producers' keys or partitioner",
-		busiest, written[busiest], humanize.Plural(others, "other partition"), elsewhere/float64(others))
 }
 
 type groupPartition struct {

@@ -5,11 +5,9 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -54,32 +52,6 @@ func TestOneResetIsOneFinding(t *testing.T) {
 		}
 		if strings.Join(got, " ") != c.want {
 			t.Errorf("%s: got the checks and groups %q, want %q", name, got, c.want)
-		}
-	}
-}
-
-func TestNotesNameGroupsThatAreSlowOrMissAddedPartitions(t *testing.T) {
-	t.Parallel()
-	s := healthySnapshot()
-	position := Position{
-		TopicPartition: kafka.TopicPartition{Topic: "t"}, Offset: 300, Lag: 900, Waiting: extension.WaitingRecord{Offset: 300},
-		Progress: &extension.OffsetProgress{
-			Offset: 300, CommitsMs: []int64{0}, First: extension.PastOffset{AgoMs: 60_000}, ResumedMs: 60_000,
-		},
-	}
-	for ago := int64(60); ago >= 0; ago -= 5 {
-		end := 1200 - 20*ago
-		position.Ends = append(position.Ends, extension.PastEnd{AgoMs: ago * 1000, HighWatermark: end, LastStableOffset: end})
-	}
-	s.ExaminedGroups = []*Group{{
-		Name: "g", Positions: []Position{position}, Members: []groups.GroupMember{{Assigned: map[string][]int32{"t": {0}}}},
-	}}
-	s.GroupEvents, s.GroupsReadAt = nil, s.Now
-	s.happened(time.Minute, events.Event{Reason: events.PartitionsAdded, Topic: "t"})
-	notes := strings.Join(Summaries(s.Diagnose().Notes), "\n")
-	for _, want := range []string{"20.0 records per second were written there and 5.0 committed", "only 1 of the 60 partitions"} {
-		if !strings.Contains(notes, want) {
-			t.Errorf("want a note with %q, got %q", want, notes)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin/clients"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -215,7 +216,9 @@ func describeSetting(e *events.Event) string {
 		resource = "all brokers" // the defaults of the cluster are those of the broker without a name
 	}
 	setting := name + prefixed(" of ", resource)
-	switch {
+	switch application, isApplication := config.ApplicationOf(name); {
+	case isApplication:
+		return "the entry of application " + application + " was changed"
 	case was == "" && e.Details["operation"] == "delete":
 		return setting + " was reset to its default"
 	case name == "notify.critical.only" && value == "":

@@ -3,21 +3,18 @@ package rules
 import (
 	"cmp"
 	"fmt"
-	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/telemetry/activity"
-	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // clientNotes describes what clients do that can lose, repeat or expose records, although each of their requests succeeds.
 func (s *Snapshot) clientNotes() []string {
 	flows := s.flows()
-	return slices.Concat(duplicatingProducers(flows), readersOfAbortedRecords(flows), s.abandonedGroups(), s.strandedNotes())
+	return slices.Concat(duplicatingProducers(flows), readersOfAbortedRecords(flows), s.strandedNotes())
 }
 
 // minReconnects in a minute are more than the restarts of a deployment cause.
@@ -55,38 +52,6 @@ func readersOfAbortedRecords(flows []activity.Flow) (notes []string) {
 				notes = append(notes, fmt.Sprintf("%s reads %s with isolation.level=read_uncommitted, although it is written in "+
 					"transactions: it also gets the records of any that are aborted", clientName(c.Client), flow.Topic))
 			}
-		}
-	}
-	return notes
-}
-
-// generatedPart matches the characters of a counter, a timestamp or a UUID in a group id.
-var generatedPart = regexp.MustCompile(`[0-9a-fA-F]+`)
-
-// abandonedGroups describes the clients that take a new group id at each start.
-func (s *Snapshot) abandonedGroups() (notes []string) {
-	const minAbandoned = 2
-	hasMembers := map[string]bool{}
-	for _, g := range s.Groups {
-		hasMembers[g.Group] = g.State != "Empty"
-	}
-	joined, latest := map[string][]string{}, map[string]string{}
-	for _, e := range s.Recent {
-		if e.Kind == events.MemberJoined && e.Group != "" {
-			joined[e.Actor], latest[e.Actor] = distinct(joined[e.Actor], []string{e.Group}), e.Group
-		}
-	}
-	for _, client := range slices.Sorted(maps.Keys(joined)) {
-		// The applications on one host often share their library's default client id, so only the group ids tell them apart:
-		// job-17 and job-18 are of one application, but ledger and shop are not.
-		pattern := generatedPart.ReplaceAllString(latest[client], "*")
-		abandoned := slices.DeleteFunc(joined[client], func(group string) bool {
-			isOfOtherApplication := generatedPart.ReplaceAllString(group, "*") != pattern
-			return hasMembers[group] || group == latest[client] || isOfOtherApplication
-		})
-		if len(abandoned) >= minAbandoned {
-			notes = append(notes, fmt.Sprintf("%s may be using a new group.id at each start: it has left %s behind, and joined %s last; "+
-				"each new group starts at auto.offset.reset, and so can skip or repeat records", client, listOf(abandoned), latest[client]))
 		}
 	}
 	return notes

@@ -19,8 +19,8 @@ import (
 
 // stateNotes describes what is unusual about the cluster now, although it works.
 func (s *Snapshot) stateNotes() []string {
-	return slices.Concat(s.serviceNotes(), s.pauseNotes(), s.leaderNotes(), s.reassignmentNotes(), s.slowGroupNotes(),
-		s.unassignedNotes(), s.stoppedGroupNotes(), s.unusedGroupNotes(), s.clockNotes())
+	return slices.Concat(s.serviceNotes(), s.pauseNotes(), s.leaderNotes(), s.reassignmentNotes(), s.unusedGroupNotes(),
+		s.clockNotes())
 }
 
 // leaderNotes describes the partitions that could be led by their preferred leader, and are not.
@@ -78,22 +78,6 @@ func (s *Snapshot) reassignmentNotes() []string {
 		}
 	}
 	slices.Sort(notes[1:])
-	return notes
-}
-
-// stoppedGroupNotes describes the groups that have lost their last member lately. One that has been stopped for longer is
-// probably no longer used.
-func (s *Snapshot) stoppedGroupNotes() (notes []string) {
-	const atLeast, atMost = time.Minute, time.Hour
-	for _, g := range s.Groups {
-		if g.State != "Empty" || g.LagTime == nil {
-			continue
-		}
-		if waited := time.Duration(*g.LagTime); waited >= atLeast && waited <= atMost {
-			notes = append(notes, fmt.Sprintf("group %s has no members, and %s waiting, the first for %s", g.Group,
-				humanize.Plural(int(g.Lag), "record"), humanize.Duration(waited)))
-		}
-	}
 	return notes
 }
 

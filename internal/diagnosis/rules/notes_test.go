@@ -105,22 +105,6 @@ func (s *Snapshot) configures(broker int32, name, value string) {
 	s.BrokerSettings[broker] = append(s.BrokerSettings[broker], brokers.Setting{Name: name, Value: &value})
 }
 
-func TestTheTimeBeforeATopicExistedDoesNotMakeSteadyTrafficARise(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct {
-		rate activity.Rate
-		want string
-	}{
-		"steady":  {activity.Rate{Before: 900, Now: 2700}, ""},
-		"a surge": {activity.Rate{Before: 900, Now: 30_000}, "to 30.0 kB/s"},
-		"stopped": {activity.Rate{Before: 900}, "to 0 B/s"},
-	} {
-		if got := describeShift(c.rate, 1.0/3); got != c.want {
-			t.Errorf("%s: the change is %q, want %q", name, got, c.want)
-		}
-	}
-}
-
 func TestNotesNameWhatIsUnusual(t *testing.T) {
 	t.Parallel()
 	everywhere := func(topic string, reads bool, before, now float64) func(*Snapshot) {
@@ -135,10 +119,11 @@ func TestNotesNameWhatIsUnusual(t *testing.T) {
 		words  string // of the only note, or "" if there must be none
 	}{
 		"steady traffic": {everywhere("t", false, 1000, 2000), ""},
-		"a surge":        {everywhere("t", false, 1000, 10_000), "writes to topic t have risen from 3.0 kB/s to 30.0 kB/s"},
-		"a producer has stopped": {
-			everywhere("t", false, 1000, 0), "client app at 10.0.0.7 from 3.0 kB/s to 0 B/s",
-		},
+		"a new topic": {func(s *Snapshot) {
+			everywhere("t", false, 1000, 10_000)(s)
+			s.happened(time.Hour, events.Event{Reason: events.TopicCreated, Topic: "t"})
+		}, ""},
+		"a surge": {everywhere("t", false, 1000, 10_000), "writes to topic t have risen from 3.0 kB/s to 30.0 kB/s"},
 		"a leader has moved": {func(s *Snapshot) {
 			s.carries(1, "t", false, 1000, 0)
 			s.carries(2, "t", false, 0, 1000)
@@ -189,11 +174,6 @@ func TestNotesNameWhatIsUnusual(t *testing.T) {
 			c.Earlier = activity.Traffic{BytesIn: 1000, Records: 10}
 			c.Recent = activity.Traffic{BytesIn: 9000, Records: 10, UncompressedBytes: 9000}
 		}, "900 B each instead of 100 B, and which no longer compresses"},
-		"a new group at each start": {func(s *Snapshot) {
-			for _, group := range []string{"g-1", "g-2", "g-3"} {
-				s.happened(time.Minute, events.Event{Kind: events.MemberJoined, Group: group, Actor: "client app at 10.0.0.7"})
-			}
-		}, "it has left g-1, g-2 behind, and joined g-3 last"},
 		"a long pause": {func(s *Snapshot) { s.health(3).LongestPauseMs = 12_000 }, "broker 3 was paused for up to 12s at a time"},
 		"a wrong clock": {
 			func(s *Snapshot) { s.broker(2).Status.TimeMs = s.Now.Add(-time.Hour).UnixMilli() }, "broker 2 is 1h0m behind",
@@ -232,17 +212,6 @@ func TestLossThatIsReportedTwiceCountsOnce(t *testing.T) {
 	}
 	if got := countRecords([]*events.Event{lossIn(0), lossIn(0), lossIn(1)}); got != 100 {
 		t.Errorf("got %d records, want 50 for each of the two partitions", got)
-	}
-}
-
-func TestApplicationsThatShareAClientIDHaveAbandonedNoGroups(t *testing.T) {
-	t.Parallel()
-	s := ordinarySnapshot()
-	for _, group := range []string{"ledger", "shop", "billing"} {
-		s.happened(time.Minute, events.Event{Kind: events.MemberJoined, Group: group, Actor: "client rdkafka at 10.0.0.7"})
-	}
-	if notes := s.abandonedGroups(); len(notes) > 0 {
-		t.Errorf("got %q, want no note", notes)
 	}
 }
 

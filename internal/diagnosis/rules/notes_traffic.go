@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// shiftFactor is by how much a rate must rise or fall to be worth a note.
+	// shiftFactor is by how much a rate must rise to be worth a note.
 	shiftFactor = 3
 	// minShift is the least change, and heavyTraffic the least traffic that can burden a broker or a network, in bytes per
 	// second.
@@ -53,7 +53,7 @@ func addFlow(sum *activity.Flow, flow activity.Flow) {
 	}
 }
 
-// trafficNotes describes where most of the traffic is, and where it has changed.
+// trafficNotes describes where most of the traffic is, and where it has risen.
 func (s *Snapshot) trafficNotes() []string {
 	flows := s.flows()
 	notes := slices.Concat(dominantFlow(flows), s.busiestBroker())
@@ -61,53 +61,22 @@ func (s *Snapshot) trafficNotes() []string {
 		return notes
 	}
 	for _, flow := range flows {
-		existed := s.partOfEarlierWindowWith(flow.Topic)
-		change := describeShift(flow.Rate, existed)
-		if change == "" {
+		// The earlier rate of a new topic includes the time before its creation, so steady traffic would look like a rise.
+		isNew := slices.ContainsFunc(s.Recent, func(e *events.Event) bool { return e.Reason == events.TopicCreated && e.Topic == flow.Topic })
+		if isNew || !hasRisen(flow.Rate) {
 			continue
 		}
-		verb := "risen"
-		if flow.Now < flow.Before {
-			verb = "fallen"
-		}
-		line := fmt.Sprintf("%s have %s %s (about the last 20 seconds, against the mean of the minutes before)", nameOf(flow),
-			verb, change)
+		line := fmt.Sprintf("%s have risen from %s to %s (about the last 20 seconds, against the mean of the minutes before)",
+			nameOf(flow), perSecond(flow.Before), perSecond(flow.Now))
 		for _, client := range flow.Clients {
-			if change := describeShift(client.Rate, existed); change != "" {
-				line += fmt.Sprintf("; %s %s%s", clientName(client.Client), change, changeOfRecords(client.Earlier, client.Recent))
+			if hasRisen(client.Rate) {
+				line += fmt.Sprintf("; %s from %s to %s%s", clientName(client.Client), perSecond(client.Before), perSecond(client.Now),
+					changeOfRecords(client.Earlier, client.Recent))
 			}
 		}
 		notes = append(notes, line)
 	}
 	return notes
-}
-
-// partOfEarlierWindowWith returns the part of the time behind Rate.Before, from 0 to 1, in which a topic has certainly existed.
-func (s *Snapshot) partOfEarlierWindowWith(topic string) float64 {
-	const windowEnded = time.Minute // at most this long ago
-	reach := time.Duration(s.Brokers[0].Status.Clients.FlowsMs) * time.Millisecond
-	for _, e := range slices.Backward(s.Recent) {
-		if age := s.Now.Sub(e.Time); e.Reason == events.TopicCreated && e.Topic == topic && age < reach {
-			return max(0, (age-windowEnded).Seconds()) / max(1, (reach-windowEnded).Seconds())
-		}
-	}
-	return 1
-}
-
-// describeShift returns the earlier and the present rate, or "" if they are similar. If the topic has existed in only a part of
-// the earlier window, that mean is too low. It is then not shown, and must not make steady traffic look like a rise.
-func describeShift(r activity.Rate, existed float64) string {
-	highestBefore := activity.Rate{Now: r.Now, Before: r.Before / existed}
-	isCertainRise := existed > 0 && highestBefore.Before < r.Now && hasShifted(highestBefore)
-	switch {
-	case !hasShifted(r):
-		return ""
-	case existed == 1:
-		return fmt.Sprintf("from %s to %s", perSecond(r.Before), perSecond(r.Now))
-	case r.Now < r.Before || isCertainRise:
-		return "to " + perSecond(r.Now)
-	}
-	return ""
 }
 
 // knowsEarlierTraffic is false if a broker has stopped or restarted lately. The traffic that it had before is then unknown, and
@@ -141,9 +110,8 @@ func changeOfRecords(earlier, recent activity.Traffic) string {
 	return change
 }
 
-func hasShifted(r activity.Rate) bool {
-	low := min(r.Now, r.Before)
-	return r.Peak() >= shiftFactor*low && r.Peak()-low >= minShift
+func hasRisen(r activity.Rate) bool {
+	return r.Now >= shiftFactor*r.Before && r.Now-r.Before >= minShift
 }
 
 // dominantFlow describes the flow that makes up most of the clients' traffic, if there is one and it is heavy.

@@ -43,7 +43,7 @@ var table = []struct {
 	{general, (*Snapshot).checkTransactions},
 	{general, (*Snapshot).checkUploads},
 	{general, (*Snapshot).checkGroups},
-	{general, (*Snapshot).checkUnassigned},
+	{general, (*Snapshot).checkApplications},
 	{general, (*Snapshot).checkStreams},
 	{general, (*Snapshot).checkApplicationsWaiting},
 	{general, (*Snapshot).checkSecondWriter},
@@ -91,6 +91,7 @@ func (s *Snapshot) Diagnose() Report {
 	}
 	for i := range found {
 		found[i].URL = ExplanationURL(found[i].Check)
+		s.nameApplication(&found[i])
 		if found[i].Quiet {
 			found[i].Severity = Warning
 		}
@@ -107,12 +108,12 @@ func (s *Snapshot) Diagnose() Report {
 		s.findCauses(found) // the cause of a critical finding may be gone from the list
 	}
 	for i := range found {
-		s.warnOfCutOffLeader(&found[i])
 		found[i].bound()
 	}
 	notes := append(s.notes(), asNotes(MirrorState, s.mirrorNotes())...)
 	report := Report{
 		ClusterID: s.ClusterID, Findings: found, Unchecked: append([]Unchecked{}, s.Unchecked...), Acknowledged: accepted,
+		ClusterName: s.Declared.ClusterName, Applications: s.applicationsWith(found),
 		Notes: notes, Backup: s.backup(), StillOpen: stillOpen, skipsLayout: skipsLayout,
 	}
 	s.addRisks(&report)

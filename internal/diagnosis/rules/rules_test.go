@@ -136,7 +136,8 @@ func TestRules(t *testing.T) {
 		}, "", ""},
 		"a group is far from retention.bytes": {lagging(1, groups.PartitionLag{Lag: 50, Exact: true}, 1000), "", ""},
 		"many groups are close to retention.bytes": {
-			lagging(500, groups.PartitionLag{Lag: 90, Exact: true}, 1000), RetentionRisk, "retention.bytes=3000",
+			lagging(500, groups.PartitionLag{Lag: 90, Exact: true}, 1000),
+			strings.Repeat(RetentionRisk+" ", MaxPerCheck) + RetentionRisk, "retention.bytes=3000",
 		},
 		"remote records expire":             {lagging(1, groups.PartitionLag{Lag: 9}, 0), RetentionRisk, "retention.ms="},
 		"one offset may be a commit marker": {lagging(1, groups.PartitionLag{Lag: 1}, 0), "", ""},

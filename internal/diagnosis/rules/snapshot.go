@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/mirror"
@@ -53,10 +54,11 @@ type Snapshot struct {
 	FirstRecord ByPartition[int64]
 	// ExaminedGroups has the groups that show a sign of trouble.
 	ExaminedGroups []*Group
-	// UnusedGroups has the lagging groups without members for which Group.IsUnused holds.
+	// UnusedGroups has the lagging groups without members for which Group.IsUnused holds. StoppedFor has the time since
+	// each other group without a running consumer was last active.
 	UnusedGroups map[string]bool
-	// Unassigned has the lag in the partitions of Group.Unassigned, counted from the start of their logs.
-	Unassigned []groups.GroupLag
+	StoppedFor   map[string]time.Duration `json:",omitempty"`
+	Declared     applications.Declared    `json:",omitzero"`
 	// GroupEvents has the events that concern groups, oldest first.
 	GroupEvents []*events.Event
 	// GroupsReadAt is when the coordinators responded. They give the times of commits as ages. Counted from Now, a commit

@@ -20,6 +20,8 @@ func (s *Snapshot) isOfStranger(y *activity.Symptom) bool {
 	// Either the network of an application is poor, or a scanner sends half a request.
 	isIncomplete := y.Error == activity.PacketsMissing || y.Phase == activity.Queue.String()
 	switch {
+	case s.Declared.Applications.OfPrincipal(y.Principal) != nil:
+		return false
 	case isUnauthenticated && isIncomplete:
 		return !s.isEstablished(y.Principal, y.Host)
 	case isUnauthenticated && slices.Contains(apisBeforeLogin, y.API):

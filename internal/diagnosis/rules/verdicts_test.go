@@ -84,18 +84,15 @@ func TestACrashLoopWithBackOffIsOneProblemThroughout(t *testing.T) {
 	}
 }
 
-func TestOnlyAnUnusuallyLongTransactionBlocksAGroup(t *testing.T) {
+func TestOnlyALongTransactionBlocksAGroup(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
-		open, previous int // seconds
-		outline        string
-	}{{59, 0, ""}, {160, 60, GroupBlocked}, {290, 300, ""}, {610, 300, GroupBlocked}} {
+	for seconds, want := range map[int]string{59: "", 160: GroupBlocked} {
 		s := newScene(1)
-		p := s.stuck(0, c.open, c.open)
-		p.Ends[0].AgoMs, p.Ends[0].LastStableOffset = int64(c.open+c.previous)*1000, 0
+		p := s.stuck(0, seconds, seconds)
+		p.Ends[0].AgoMs, p.Ends[0].LastStableOffset = int64(seconds)*1000, 0
 		p.Ends[1].LastStableOffset, p.Ends[2].LastStableOffset = 5, 5
-		if got := outline(s.doctor()); got != c.outline {
-			t.Errorf("open for %d s after one of %d s: got %q, want %q", c.open, c.previous, got, c.outline)
+		if got := outline(s.doctor()); got != want {
+			t.Errorf("open for %d s: got %q, want %q", seconds, got, want)
 		}
 	}
 }
@@ -103,15 +100,15 @@ func TestOnlyAnUnusuallyLongTransactionBlocksAGroup(t *testing.T) {
 func TestIgnoredPartitionsNotifyOnceMetadataShouldHaveBeenRefreshed(t *testing.T) {
 	t.Parallel()
 	for waited, quiet := range map[time.Duration]bool{2 * time.Minute: true, 6 * time.Minute: false} {
-		s := healthySnapshot()
-		s.Unassigned = []groups.GroupLag{{Group: "g", Lag: 2876, Partitions: []groups.PartitionLag{
-			{Topic: "t", Partition: 59, Lag: 2876, LagTime: new(groups.Seconds(waited))},
-		}}}
-		found := s.Diagnose().Findings
+		s := newScene(1)
+		added := partitionID("t", 59)
+		s.Unassigned = append(s.Unassigned, added)
+		s.Positions = append(s.Positions, Position{TopicPartition: added, Offset: -1, Lag: 2876, LagTime: waited})
+		found := s.doctor().Findings
 		if len(found) != 1 || found[0].Quiet != quiet || !strings.Contains(found[0].Summary, "2876 records") {
 			t.Errorf("after %v: got %+v, want one finding with the records, and quiet to be %v", waited, found, quiet)
 		}
-		collected := GroupSnapshot{State: Explanation{At: now}, Progress: &Group{}, Unassigned: s.Unassigned}
+		collected := GroupSnapshot{State: Explanation{At: now}, Progress: s.Group}
 		if x := collected.Diagnose(); !x.hasProblem(PartitionsUnassigned) {
 			t.Errorf("after %v: explain has %+v, want it to agree with doctor", waited, x.Problems)
 		}
@@ -160,25 +157,6 @@ func TestManyNotesAreCutToAFewLines(t *testing.T) {
 	}
 }
 
-func TestACrashLoopWithoutAnyCommitIsToldFromAJobByItsBackOff(t *testing.T) {
-	t.Parallel()
-	for want, starts := range map[string][]int{GroupStopped: {0, 14, 38, 82, 166, 330, 634}, "": {0, 120, 240, 360, 480, 600}} {
-		s := newScene(0)
-		s.Members = nil
-		for _, start := range starts {
-			s.join(700-start, "app", fmt.Sprint(start))
-			s.leave(696-start, "app", fmt.Sprint(start), events.LeaveRequested)
-		}
-		if got := outline(s.doctor()); got != want {
-			t.Errorf("starts at %v: got %q, want %q", starts, got, want)
-		}
-		collected := GroupSnapshot{State: Explanation{At: now}, Progress: s.Group, Events: s.recorded}
-		if x := collected.Diagnose(); x.hasProblem(GroupStopped) != (want != "") {
-			t.Errorf("starts at %v: explain has %+v, want it to agree with doctor", starts, x.Problems)
-		}
-	}
-}
-
 func TestAWrongPasswordNotifiesOnlyFromAHostOfThatUser(t *testing.T) {
 	t.Parallel()
 	for host, quiet := range map[string]bool{"10.0.0.7": false, "10.0.0.8": true, "192.0.2.1": true} {
@@ -194,39 +172,6 @@ func TestAWrongPasswordNotifiesOnlyFromAHostOfThatUser(t *testing.T) {
 	}
 }
 
-func TestACrashLoopOutlastsARestartOfItsCoordinator(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct {
-		change  func(*scene)
-		outline string
-	}{
-		"the next attempt is not due yet": {func(*scene) {}, GroupStopped},
-		"the attempts go on": {func(s *scene) {
-			s.CoordinatorAge = time.Hour
-			s.leave(200, "app", "m", events.LeaveRequested)
-		}, GroupStopped},
-		"the consumer is gone": {func(s *scene) { s.CoordinatorAge = time.Hour }, ""},
-		"a member has stayed":  {func(s *scene) { s.Members = newScene(1).Members }, ""},
-		"the group has committed": {func(s *scene) {
-			s.Positions = newScene(1).Positions
-			s.stuck(0, 5, 5)
-		}, ""},
-	} {
-		s := newScene(0)
-		s.Members, s.CoordinatorAge = nil, time.Minute
-		c.change(s)
-		cluster := healthySnapshot()
-		cluster.ExaminedGroups, cluster.GroupEvents, cluster.GroupsReadAt = []*Group{s.Group}, s.recorded, now
-		cluster.Watch = &extension.WatchStatus{Incidents: []extension.Incident{{
-			Started: now.Add(-2 * time.Hour),
-			Cause:   extension.IncidentFinding{Check: GroupStopped, CrashLoop: true, Groups: []string{s.Name}},
-		}}}
-		if got := outline(cluster.Diagnose()); got != c.outline {
-			t.Errorf("%s: got %q, want %q", name, got, c.outline)
-		}
-	}
-}
-
 func TestADenialNotifiesOnlyIfAccessWasTakenAway(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -236,7 +181,7 @@ func TestADenialNotifiesOnlyIfAccessWasTakenAway(t *testing.T) {
 	}{
 		{events.ACLCreated, "ALLOW User:bob WRITE on TOPIC t from *", true},
 		{events.ACLDeleted, "ALLOW User:bob WRITE on TOPIC t from *", true},
-		{events.ACLDeleted, "ALLOW User:ann WRITE on TOPIC ann (prefixed) from *", true},
+		{events.ACLCreated, "ALLOW User:ann WRITE on TOPIC ann (prefixed) from *", true},
 		{events.ACLDeleted, "ALLOW User:ann WRITE on TOPIC t (prefixed) from *", false},
 		{events.ACLCreated, "DENY User:* ALL on TOPIC * from *", false},
 	} {

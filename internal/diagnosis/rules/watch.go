@@ -2,6 +2,8 @@ package rules
 
 import (
 	"cmp"
+	"crypto/x509"
+	"errors"
 	"fmt"
 	"hash/fnv"
 	"slices"
@@ -22,6 +24,8 @@ var (
 	}
 	// groupOutages is the same for a group: after a kill it is stalled, and once the session has timed out it is stopped.
 	groupOutages = append([]string{GroupStopped}, groupFaults...)
+	// groupLosses are the forms that the loss of a group's unread records takes in turn.
+	groupLosses  = []string{RetentionRisk, RecordsExpired, RecordsSkipped}
 	layoutChecks = []string{WeakInternalTopic, Skew, MinISRTooHigh, SingleRack, TopicLeaderSkew, NoSpareSpace}
 	// clusterWideChecks name nodes, hosts or topics that change while the problem stays. For example, an unreachable remote
 	// store affects whichever topics have something to upload.
@@ -40,7 +44,7 @@ func (f *Finding) Keys() (keys []uint64) {
 		return f.keys[:min(len(f.keys), maxKeys)]
 	}
 	family := f.Check
-	for _, same := range [][]string{brokerOutages, partitionFaults, groupOutages, {DiskFilling, DiskFull}} {
+	for _, same := range [][]string{brokerOutages, partitionFaults, groupOutages, groupLosses, {DiskFilling, DiskFull}} {
 		if slices.Contains(same, f.Check) {
 			family = same[0]
 		}
@@ -108,7 +112,30 @@ func (f *Finding) CanWait() bool {
 }
 
 // HasWaited reports whether the finding's rule has itself let about a minute pass, in which a restart would have ended.
-func (f *Finding) HasWaited() bool { return f.Check == GroupStopped || f.Check == GroupStalled }
+func (f *Finding) HasWaited() bool {
+	return f.Check == GroupStopped || f.Check == GroupStalled || IsExpectation(f.Check)
+}
+
+// LostRecords is among the Facts of a problem that has lost records.
+const LostRecords = "lost records"
+
+// Facts returns what a message about the problem tells: what is wrong with the objects at its cause, and which expectations
+// are broken. A fact that no earlier message has had is news, as when a broker that was slow is now down.
+func (p Problem) Facts() (facts []string) {
+	for _, f := range append([]Finding{p.Finding}, p.Consequences...) {
+		isLoss := slices.Contains([]string{RecordsExpired, RecordsSkipped, RecordsLost, UncleanElection}, f.Check)
+		switch {
+		case isLoss && f.Severity == Critical:
+			facts = append(facts, LostRecords)
+		case IsExpectation(f.Check):
+			facts = append(facts, f.Check+" "+f.Application)
+		case f.Check == BrokerDemoted: // a broker stays demoted for some minutes after its recovery
+		case overlap(f.Keys(), p.Keys()):
+			facts = append(facts, f.Check)
+		}
+	}
+	return distinct(facts)
+}
 
 // IsOutage reports whether a check is about the availability of nodes or partitions.
 func IsOutage(check string) bool {
@@ -174,11 +201,27 @@ func (s *Snapshot) checkWatcher() []Finding {
 	if s.Watch == nil {
 		return nil
 	}
-	return CheckWatcher(s.Watch.LatestCheck)
+	return checkLatest(s.Watch.LatestCheck)
 }
 
-// CheckWatcher reports what could keep a problem from reaching a person.
-func CheckWatcher(latest extension.LatestCheck) (found []Finding) {
+// FailedCheck returns the findings of a broker whose check has failed with err, so that it knows nothing about the cluster.
+func FailedCheck(broker int32, err error, latest extension.LatestCheck) []Finding {
+	f := Finding{
+		ID: WatchFailed, Check: WatchFailed, Severity: Critical, Fix: "stele doctor",
+		Summary:  "the cluster cannot check itself, so clients may be failing and nobody would be told",
+		Evidence: []string{fmt.Sprintf("the check of broker %d has failed: %v", broker, err)},
+		Advice:   "check that the brokers accept connections on the listener of inter.broker.listener.name, and read their logs",
+	}
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
+		f.Summary = "the certificates of the nodes have expired or are not valid yet, so nobody can connect"
+		f.Advice, f.Fix = "check the clocks; then renew the certificates, as with `stele init renew`, and install them on each node", ""
+	}
+	latest.IncompleteChecks = 0 // the first finding says more
+	return append([]Finding{f}, checkLatest(latest)...)
+}
+
+// checkLatest reports what could keep a problem from reaching a person.
+func checkLatest(latest extension.LatestCheck) (found []Finding) {
 	for _, r := range latest.Receivers {
 		if r.Failures < failuresToReport {
 			continue

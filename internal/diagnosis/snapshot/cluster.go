@@ -21,6 +21,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/admin/groups"
@@ -111,10 +112,11 @@ func Collect(ctx context.Context, client *kgo.Client, o rules.Options) (*rules.S
 	if o.Production {
 		c.start(&all, func() { c.readClusterACLs(ctx) })
 	}
-	var incidents sync.WaitGroup
+	var declared sync.WaitGroup
 	// A broker with a stalled disk never describes its directories, so the other queries must not wait for that.
 	if !o.IsGate() && d.Bootstrap != nil {
-		c.start(&incidents, func() { c.readWatch(ctx) })
+		c.start(&all, func() { c.readWatch(ctx) })
+		c.start(&declared, func() { c.readApplications(ctx) })
 		c.start(&all, func() { c.readUploads(ctx) })
 		c.start(&all, func() { c.readRecentEvents(ctx) })
 		c.start(&all, func() { c.readConnections(ctx) })
@@ -135,7 +137,11 @@ func Collect(ctx context.Context, client *kgo.Client, o rules.Options) (*rules.S
 			c.skip(rules.OmittedGroups, errors.New("all group IDs together need too much memory; "+
 				"delete unused groups, or raise group.coordinator.max.bytes if the brokers have the memory"))
 		}
-		incidents.Wait() // a group with an open incident is examined even without another sign of trouble
+		declared.Wait()
+		// If a coordinator has not listed its groups, their topics would seem to have no reader.
+		if err == nil && !d.OmittedGroups.Load() {
+			c.start(&all, func() { c.skip("applications", c.Declared.MeasureUnread(ctx, d, c.Groups)) })
+		}
 		c.start(&all, func() { c.readGroupHealth(ctx) })
 	}
 	configs.Wait()
@@ -279,6 +285,15 @@ func (c *collector) readWatch(ctx context.Context) {
 	default:
 		c.skip("notifications", err)
 	}
+}
+
+func (c *collector) readApplications(ctx context.Context) {
+	if c.direct.Bootstrap.Denied {
+		return // noteLimits has said so
+	}
+	var err error
+	c.Declared, err = applications.Query(ctx, c.direct)
+	c.skip("applications", err)
 }
 
 func (c *collector) readDisks(ctx context.Context) {

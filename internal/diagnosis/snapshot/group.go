@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/admin/groups"
@@ -76,7 +77,8 @@ func (c *GroupCollector) collectOnce(ctx context.Context) (*rules.GroupSnapshot,
 	defer cancel()
 	fresh, gaps := c.reader.NextAvailable(ctx)
 	c.events = append(c.events[max(0, len(c.events)-maxRetainedEvents):], fresh...)
-	x, err := queryState(ctx, c.client, c.group, c.events, c.since)
+	declared := applications.List(ctx, c.client)
+	x, err := c.queryState(ctx, declared)
 	if err != nil && !errors.Is(err, admin.ErrNoSuchGroup) {
 		return nil, err
 	}
@@ -99,19 +101,14 @@ func (c *GroupCollector) collectOnce(ctx context.Context) (*rules.GroupSnapshot,
 			x.Missing = append(x.Missing, admin.OffsetsMissing(p.Topic))
 		}
 	}
-	unassigned, err := groups.LagsFromStart(ctx, c.client, c.group, progress.Unassigned)
-	if err != nil {
-		x.Missing = append(x.Missing, err)
-	}
 	return &rules.GroupSnapshot{
-		State: x, Progress: progress, Unassigned: unassigned, Surroundings: *around, Events: c.events, Since: x.At.Add(-c.since),
+		State: x, Progress: progress, Applications: declared, Surroundings: *around, Events: c.events, Since: x.At.Add(-c.since),
 	}, nil
 }
 
 // queryState collects the state of a group, omitting data that is unavailable or that the caller may not see.
-func queryState(
-	ctx context.Context, client *kgo.Client, group string, recorded []*events.Event, since time.Duration,
-) (rules.Explanation, error) {
+func (c *GroupCollector) queryState(ctx context.Context, declared extension.Applications) (rules.Explanation, error) {
+	client, group, recorded, since := c.client, c.group, c.events, c.since
 	now := time.Now()
 	what, adm := "explain group "+group, kadm.NewClient(client)
 	membership, err := groups.DescribeMembership(ctx, client, what, group)
@@ -131,17 +128,17 @@ func queryState(
 	remembered := slices.ContainsFunc(recorded, func(e *events.Event) bool { return e.Group == group })
 	if !remembered && len(committed) == 0 && len(owner) == 0 && len(x.Members) == 0 &&
 		(x.State == "Dead" || x.State == "") {
-		return x, rules.NoSuchGroup(what, rules.NewHistory(recorded, now, now.Add(-since)))
+		history := rules.NewHistory(recorded, now, now.Add(-since))
+		history.Applications = declared
+		return x, rules.NoSuchGroup(what, history)
 	}
-	committed.Each(func(o kadm.OffsetResponse) {
-		x.Partitions = append(x.Partitions,
-			rules.NewPartitionExplanation(kafka.TopicPartition{Topic: o.Topic, Partition: o.Partition}, o.At, o.LeaderEpoch,
-				o.Metadata))
-	})
-	for at := range owner {
-		if _, ok := committed.Lookup(at.Topic, at.Partition); !ok {
-			x.Partitions = append(x.Partitions, rules.NewPartitionExplanation(at, -1, -1, ""))
-		}
+	positions, err := membership.Positions(ctx, client, committed, lags)
+	if err != nil {
+		return x, admin.WrapError(what, err)
+	}
+	for _, o := range groups.WithUncommitted(committed, positions, owner) {
+		at := kafka.TopicPartition{Topic: o.Topic, Partition: o.Partition}
+		x.Partitions = append(x.Partitions, rules.NewPartitionExplanation(at, o.At, o.LeaderEpoch, o.Metadata))
 	}
 	addRemoved(&x, recorded, now.Add(-since))
 	slices.SortFunc(x.Partitions, func(a, b rules.PartitionExplanation) int { return a.TopicPartition().Compare(b.TopicPartition()) })
@@ -149,15 +146,9 @@ func queryState(
 		p := &x.Partitions[i]
 		p.MemberID = owner[p.TopicPartition()]
 	}
-	err = queryLeaders(ctx, client, &x, now)
+	err = queryLeaders(ctx, client, &x, positions, now)
 	if x.Protocol == groups.ShareProtocol {
 		queryInFlight(ctx, client, &x)
-		for i := range x.Partitions {
-			p := &x.Partitions[i]
-			if lag := lags[p.TopicPartition()]; lag >= 0 {
-				p.Lag, p.StableLag = min(p.Lag, lag), min(p.StableLag, lag)
-			}
-		}
 	}
 	return x, err
 }
@@ -177,7 +168,7 @@ func addRemoved(x *rules.Explanation, recorded []*events.Event, since time.Time)
 }
 
 // queryLeaders fills in offsets, epochs, retention and transactions from the partition leaders.
-func queryLeaders(ctx context.Context, client *kgo.Client, x *rules.Explanation, now time.Time) error {
+func queryLeaders(ctx context.Context, client *kgo.Client, x *rules.Explanation, positions groups.GroupLag, now time.Time) error {
 	if len(x.Partitions) == 0 {
 		return nil
 	}
@@ -214,7 +205,10 @@ func queryLeaders(ctx context.Context, client *kgo.Client, x *rules.Explanation,
 		// Errors leave values unknown, which is reported per partition.
 		var all sync.WaitGroup
 		all.Go(func() { starts, _ = admin.ListOffsets(ctx, adm.ListStartOffsets, topics...) })
-		all.Go(func() { ends, _ = admin.ListOffsets(ctx, adm.ListEndOffsets, topics...) })
+		all.Go(func() {
+			ends, _ = admin.ListOffsets(ctx, adm.ListEndOffsets, topics...)
+			positions = groups.Measure(ctx, client, positions, ends)
+		})
 		all.Go(func() { stable, _ = admin.ListOffsets(ctx, adm.ListCommittedOffsets, topics...) })
 		all.Go(func() { newest, _ = adm.ListMaxTimestampOffsets(ctx, topics...) })
 		all.Go(func() {
@@ -284,8 +278,11 @@ func queryLeaders(ctx context.Context, client *kgo.Client, x *rules.Explanation,
 	_ = reads.Wait()
 	nameTransactions(ctx, adm, x)
 	queryMirrors(ctx, client, x)
+	measured := positions.ByPartition()
 	for i := range x.Partitions {
-		x.Partitions[i].Measure(now)
+		if lag, hasPosition := measured[x.Partitions[i].TopicPartition()]; hasPosition && !x.Partitions[i].TopicGone {
+			x.Partitions[i].SetLag(lag, now)
+		}
 	}
 	return nil
 }

@@ -132,7 +132,7 @@ func ReadBacklogs(ctx context.Context, brokers Brokers, groups []*rules.Group) e
 				q = &backlogQuery{}
 				byLeader[p.Leader][p.TopicPartition] = q
 			}
-			requested := extension.BacklogPosition{Offset: max(p.Offset, 0)}
+			requested := extension.BacklogPosition{Offset: p.From()}
 			if g.Share {
 				requested.ShareGroup = g.Name
 			}
@@ -185,12 +185,8 @@ const groupHealthSubject = "stuck, rebalancing and skipping groups"
 // maxExamined limits the groups whose members one pass describes. Each takes up to five requests.
 const maxExamined = 500
 
-const (
-	// oldLag is the age of a running group's next record from which its rates are compared.
-	oldLag = 20 * time.Second
-	// maxThorough limits the groups for which the leaders are asked about every partition.
-	maxThorough = 10
-)
+// maxThorough limits the groups without an expectation for which the leaders are asked about every partition.
+const maxThorough = 10
 
 // readGroupHealth collects what the rules on groups need. Healthy groups cost one request per broker for the events,
 // and one for the history of their offsets. Only groups with a sign of trouble are examined further.
@@ -203,66 +199,54 @@ func (c *collector) readGroupHealth(ctx context.Context) {
 	c.GroupEvents, c.GroupsReadAt = recorded, c.Now
 	history := c.GroupHistory()
 	var active []*rules.Group
-	thorough, isEmpty, counts := 0, map[string]bool{}, c.PartitionCounts()
+	thorough, isEmpty := 0, map[string]bool{}
 	for _, lag := range c.Groups {
 		g := c.groupFacts(lag)
 		isSettled := lag.State == "Stable" || lag.State == "Empty"
-		// The leaders' history shows whether such a group is slow, or has had records waiting while its members came and went.
-		hasOldLag := lag.State == "Stable" && lag.LagTime != nil && time.Duration(*lag.LagTime) >= oldLag
-		if thorough < maxThorough && lag.Lag > 0 && !lag.Share && (hasOldLag || history.Mentions(g)) {
+		isEmpty[g.Name] = lag.State == "Empty"
+		// The leaders' history shows whether such a group has had records waiting while its members came and went.
+		if thorough < maxThorough && lag.Lag > 0 && !lag.Share && history.Mentions(g) {
 			g.Thorough = true
 			thorough++
 		}
-		isEmpty[g.Name] = lag.State == "Empty"
-		// A busy share group always has records in flight. An age of 0 can come from a timestamp in the future.
-		keepsUp := lag.Share && lag.State == "Stable" && !hasOldLag && lag.LagTime != nil && *lag.LagTime > 0
+		if a := c.Declared.Applications.OfGroup(g.Name); a != nil && a.MaxDelayMs > 0 && lag.LagTime.OrZero() > a.MaxDelay() {
+			g.Thorough = true
+		}
+		// A busy share group always has records in flight.
+		keepsUp := lag.Share && lag.State == "Stable" && lag.LagTime != nil && lag.LagTime.OrZero() < 20*time.Second
 		isBehind := (lag.Lag > 0 && !keepsUp) || lag.IsBelowLogStart()
-		if isBehind || lag.MayLackPartitions(counts) || !isSettled || history.Mentions(g) || c.OpenCrashLoop(g.Name) != nil {
+		if isBehind || !isSettled || history.Mentions(g) {
 			active = append(active, g)
 		}
 	}
 	progressErr := ReadProgress(ctx, c.direct.Responsive, active)
 	c.GroupsReadAt = time.Now()
 	history = c.GroupHistory()
-	c.UnusedGroups = map[string]bool{}
+	c.UnusedGroups, c.StoppedFor = map[string]bool{}, map[string]time.Duration{}
 	for _, g := range active {
-		if isEmpty[g.Name] && g.IsUnused() {
+		switch isDeclared := c.Declared.Applications.OfGroup(g.Name) != nil; {
+		case !isEmpty[g.Name] || g.Uptime == nil:
+		case g.IsUnused() && !isDeclared:
 			c.UnusedGroups[g.Name] = true
+		case len(g.Consumed()) == 0:
+			c.StoppedFor[g.Name] = saturate.Millis(g.Uptime.AgoMs)
 		}
-		g.Thorough = g.Thorough || history.MayHaveStopped(g) || c.OpenCrashLoop(g.Name) != nil
+		g.Thorough = g.Thorough || history.MayHaveStopped(g)
 	}
-	unassignedErr := c.readUnassigned(ctx, active)
 	suspects := slices.DeleteFunc(active, func(g *rules.Group) bool {
-		return !g.Thorough && len(g.Unassigned) == 0 && !g.HasSuspects() && !g.IsRebalancing() && !history.Mentions(g)
+		return !g.Thorough && !g.HasSuspects() && !g.IsRebalancing() && !history.Mentions(g)
 	})
 	examined, membersErr := c.readMembers(ctx, suspects)
 	backlogErr := ReadBacklogs(ctx, c.direct.Responsive, examined)
 	c.nameTransactions(ctx, examined)
 	c.ExaminedGroups = examined
-	c.skip(groupHealthSubject, errors.Join(eventsErr, progressErr, unassignedErr, membersErr, backlogErr))
-}
-
-// readUnassigned counts the records in the partitions that the groups have given to no member.
-func (c *collector) readUnassigned(ctx context.Context, groupList []*rules.Group) error {
-	for _, g := range groupList {
-		if len(g.Unassigned) > 0 {
-			c.Unassigned = append(c.Unassigned, groups.UnreadLag(g.Name, g.Unassigned))
-		}
-	}
-	return groups.MeasureLags(ctx, c.direct, c.Unassigned)
+	c.skip(groupHealthSubject, errors.Join(eventsErr, progressErr, membersErr, backlogErr))
 }
 
 func (c *collector) groupFacts(lag groups.GroupLag) *rules.Group {
 	g := &rules.Group{Name: lag.Group, Coordinator: lag.Coordinator, Share: lag.Share}
-	for _, p := range lag.Partitions {
-		at := p.TopicPartition()
-		position := rules.Position{
-			TopicPartition: at, Leader: c.direct.Leader(at), Offset: p.CommittedOffset, LogStart: p.LogStart, Lag: p.Lag,
-		}
-		if p.LagTime != nil {
-			position.LagTime = time.Duration(*p.LagTime)
-		}
-		g.Positions = append(g.Positions, position)
+	for _, p := range lag.All() {
+		g.Positions = append(g.Positions, rules.PositionOf(p, c.direct.Leader(p.TopicPartition())))
 	}
 	return g
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/diagnosis/notify"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -43,6 +44,9 @@ func (w *Watcher) deliver(ctx context.Context) {
 	receivers := w.opts.Receivers()
 	w.mu.Lock()
 	w.state.Receivers = w.state.statusOf(receivers)
+	for incident := range w.state.open() {
+		address(incident, receivers)
+	}
 	w.mu.Unlock()
 	var all sync.WaitGroup
 	for _, to := range receivers {
@@ -69,10 +73,10 @@ func (w *Watcher) deliverTo(ctx context.Context, to notify.Receiver) {
 		}
 		results = append(results, err)
 	}
-	if to.Name == notify.Heartbeat {
+	if to.Kind() == notify.Heartbeat {
 		results = append(results, w.opts.Sender.Send(ctx, to, notify.Message{}))
 	}
-	if to.Name == notify.Alertmanager && len(due) == 0 {
+	if to.Kind() == notify.Alertmanager && len(due) == 0 {
 		// Even without an open incident, this shows whether the next alert would arrive.
 		results = append(results, w.opts.Sender.RenewAlerts(ctx, to, open))
 	}
@@ -88,10 +92,11 @@ func (w *Watcher) plan(to notify.Receiver) (due []dueMessage, open []notify.Mess
 	if w.tracker == nil {
 		return nil, nil, false
 	}
-	if to.Name == notify.Heartbeat {
-		return nil, nil, true // a pause would look like the death of the cluster
+	if to.Kind() == notify.Heartbeat {
+		// A heartbeat says that somebody would be told of a problem. After a failed delivery it does not pause, which would
+		// look like the death of the cluster.
+		return nil, nil, !w.hasFailed
 	}
-	w.state.address(to)
 	for _, incident := range w.state.Incidents {
 		delivered, isAddressed := incident.Delivered[to.Name]
 		isSilenced := incident.IsOpen() && incident.Acknowledged
@@ -106,6 +111,12 @@ func (w *Watcher) plan(to notify.Receiver) (due []dueMessage, open []notify.Mess
 				open = append(open, m)
 			}
 			continue
+		case !incident.IsOpen() && slices.Contains(incident.Told, rules.LostRecords):
+			// The records stay lost, so the end of the finding is no good news. A receiver must still learn of the loss.
+			if delivered >= incident.Message-1 {
+				continue
+			}
+			m.Incident.Ended = time.Time{}
 		case !incident.IsOpen():
 			m.Status, m.Missed = notify.Ended, delivered == 0
 		case delivered > 0:
@@ -120,16 +131,23 @@ func (w *Watcher) plan(to notify.Receiver) (due []dueMessage, open []notify.Mess
 	return due[:min(len(due), maxMessagesPerRound)], open, !w.isPausing(to)
 }
 
-// address makes a receiver a recipient of the open incidents that pass its filter. A receiver that is added later
-// therefore hears nothing of incidents that have already ended.
-func (s *state) address(to notify.Receiver) {
-	for incident := range s.open() {
-		_, isAddressed := incident.Delivered[to.Name]
-		isFiltered := to.CriticalOnly && incident.Severity != string(rules.Critical)
-		if isAddressed || isFiltered || incident.Acknowledged {
-			continue
+// address makes receivers the recipients of an open incident. A receiver that is added later therefore hears nothing of
+// incidents that have already ended.
+func address(incident *extension.TrackedIncident, receivers []notify.Receiver) {
+	willing := slices.DeleteFunc(slices.Clone(receivers), func(r notify.Receiver) bool {
+		return r.Kind() == notify.Heartbeat || (r.CriticalOnly && incident.Severity != string(rules.Critical))
+	})
+	named := slices.DeleteFunc(slices.Clone(willing), func(r notify.Receiver) bool {
+		return !slices.ContainsFunc(incident.Cause.Notify, func(item string) bool { return config.NamesReceiver(item, r.Name) })
+	})
+	// If the application names no receiver that takes this message, a mistake in its entry must not hide the problem.
+	if len(named) == 0 {
+		named = willing
+	}
+	for _, to := range named {
+		if _, isAddressed := incident.Delivered[to.Name]; !isAddressed && !incident.Acknowledged {
+			setDelivered(incident, to, 0)
 		}
-		setDelivered(incident, to, 0)
 	}
 }
 
@@ -153,7 +171,8 @@ func (w *Watcher) isPausing(to notify.Receiver) bool {
 func (w *Watcher) message(status notify.Status, incident extension.Incident) notify.Message {
 	incident.Keys = nil // they mean nothing to a receiver
 	return notify.Message{
-		Status: status, ClusterID: w.opts.ClusterID, Broker: w.opts.Broker, Time: time.Now().UTC(), Incident: incident,
+		Status: status, ClusterID: w.opts.ClusterID, ClusterName: w.opts.ClusterName(),
+		Broker: w.opts.Broker, Time: time.Now().UTC(), Incident: incident,
 	}
 }
 

@@ -15,6 +15,10 @@ var (
 			"broker reports those of the whole cluster. Absent if there are none.", "")
 	metricCheckAge = catalog.Gauge("stele_findings_check_age_seconds",
 		"Time since the cluster last checked itself, as far as this broker knows. Absent before the first check.", "")
+	metricDelay = catalog.Gauge("stele_application_delay_seconds",
+		"The longest delay of a declared application's groups, by application. Only the broker that checks the cluster reports it.", "")
+	metricSilence = catalog.Gauge("stele_application_silence_seconds",
+		"Time since a declared application has last written, by application. Only the broker that checks the cluster reports it.", "")
 	metricFailures = catalog.Gauge("stele_notification_failures",
 		"Attempts that have failed since the last success, by receiver. Absent without receivers.", "")
 )
@@ -40,5 +44,19 @@ func (w *Watcher) Collect(s metrics.Sink) {
 	}
 	for _, r := range status.Receivers {
 		s.Value(metricFailures, float64(r.Failures), "receiver", r.Name)
+	}
+	w.mu.Lock()
+	measured := w.applications
+	if w.tracker == nil {
+		measured = nil // another broker has taken over
+	}
+	w.mu.Unlock()
+	for _, a := range measured {
+		if a.Delay != nil {
+			s.Value(metricDelay, a.Delay.OrZero().Seconds(), "application", a.Name)
+		}
+		if a.Silence != nil {
+			s.Value(metricSilence, a.Silence.OrZero().Seconds(), "application", a.Name)
+		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -62,7 +63,8 @@ func (s *state) hasRoomFor(check string) bool {
 			count++
 		}
 	}
-	return count < maxOpenPerCheck
+	// Only an operator can declare an expectation, and has asked to hear of each one.
+	return count < maxOpenPerCheck || rules.IsExpectation(check)
 }
 
 // relapses returns TrackedIncident.Relapses for a new incident.

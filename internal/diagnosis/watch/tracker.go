@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -28,6 +29,8 @@ const (
 	maxChecksToEnd = 180
 	// relapseWindow is the time after the end of an incident in which the same cause counts as a relapse.
 	relapseWindow = time.Hour
+	// reminderInterval is how often people are told again of a critical incident that nobody has acknowledged.
+	reminderInterval = 24 * time.Hour
 )
 
 // observation is the result of one check.
@@ -36,6 +39,8 @@ type observation struct {
 	report rules.Report
 	// hasFailed is set if nothing could be checked.
 	hasFailed bool
+	// silentSince is the next extension.LatestCheck.SilentSince, or nil if that is unknown.
+	silentSince map[string]int64
 	// wouldShow reports whether the absence of a finding means that its problem has ended.
 	wouldShow func(extension.IncidentFinding) bool
 }
@@ -61,6 +66,7 @@ type candidate struct {
 // progress counts the successive checks in which an open incident was in each state.
 type progress struct {
 	critical, spread int
+	changed          int // has a fact that no message has told
 	returned         int // no longer acknowledged
 	absent           int
 	gone             int // absent, in a check that would have shown it
@@ -91,7 +97,7 @@ func (t *tracker) observe(state *state, o observation) (changed []extension.Inci
 		var isNews bool
 		if isReported || isAcknowledged {
 			hasReturned := setAcknowledged(incident, !isReported)
-			isNews = counts.observePresent(state, incident, problems, hasReturned)
+			isNews = counts.observePresent(state, incident, problems, hasReturned, o.now)
 		} else {
 			isNews = counts.observeAbsent(incident, o)
 		}
@@ -108,7 +114,7 @@ func (t *tracker) observe(state *state, o observation) (changed []extension.Inci
 		}
 		c := t.count(p, o.now)
 		if t.hasLasted(c, p) && state.hasRoomFor(p.Check) {
-			changed = append(changed, state.add(newIncident(p, c.started, state.relapses(p.keys, c.started))))
+			changed = append(changed, state.add(newIncident(p, c.started, o.now, state.relapses(p.keys, c.started))))
 		}
 	}
 	t.forget()
@@ -158,7 +164,9 @@ func setAcknowledged(incident *extension.TrackedIncident, isAcknowledged bool) (
 }
 
 // observePresent updates an incident whose problem persists, and reports whether people must be told again.
-func (c *progress) observePresent(s *state, incident *extension.TrackedIncident, problems []problem, hasReturned bool) bool {
+func (c *progress) observePresent(
+	s *state, incident *extension.TrackedIncident, problems []problem, hasReturned bool, now time.Time,
+) bool {
 	c.absent, c.gone = 0, 0
 	at := slices.IndexFunc(problems, func(p problem) bool { return overlap(p.keys, incident.Keys) })
 	if at < 0 {
@@ -176,16 +184,20 @@ func (c *progress) observePresent(s *state, incident *extension.TrackedIncident,
 	c.returned = countWhile(hasReturned || c.returned > 0, c.returned)
 	// Each update makes the next one wait longer, or an application that fails on ever new topics would never be quiet.
 	hasSpreadForLong := c.spread >= checksToSpread*incident.Message
-	if c.critical < checksToOpenCritical && c.returned < checksToOpenCritical && !hasSpreadForLong {
+	isUntold := func(fact string) bool { return fact != incident.Cause.Check && !slices.Contains(incident.Told, fact) }
+	c.changed = countWhile(slices.ContainsFunc(p.Facts(), isUntold), c.changed)
+	isWorse := c.critical >= checksToOpenCritical || c.changed >= checksToOpenWarning || hasSpreadForLong
+	needsReminder := p.Severity == rules.Critical && now.Sub(cmp.Or(incident.ToldAt, incident.Started)) >= reminderInterval
+	if !isWorse && !needsReminder && c.returned < checksToOpenCritical {
 		return false
 	}
-	describe(&incident.Incident, p)
+	describe(incident, p, now)
 	return true
 }
 
 // observeAbsent updates an incident whose problem was not found, and reports whether the incident has ended.
 func (c *progress) observeAbsent(incident *extension.TrackedIncident, o observation) bool {
-	c.critical, c.spread = 0, 0
+	c.critical, c.spread, c.changed = 0, 0, 0
 	// Otherwise, an hour without any check would announce the end of every problem.
 	if o.hasFailed {
 		c.gone = 0
@@ -269,14 +281,17 @@ func overlap(a, b []uint64) bool {
 	return slices.ContainsFunc(a, func(key uint64) bool { return slices.Contains(b, key) })
 }
 
-func newIncident(p problem, started time.Time, relapses int) extension.TrackedIncident {
-	incident := extension.Incident{ID: extension.IncidentID(p.Check, p.keys[0], started), Started: started}
-	describe(&incident, p)
-	return extension.TrackedIncident{Incident: incident, Version: 1, Message: 1, Relapses: relapses}
+func newIncident(p problem, started, now time.Time, relapses int) extension.TrackedIncident {
+	incident := extension.TrackedIncident{Version: 1, Message: 1, Relapses: relapses}
+	incident.ID, incident.Started = extension.IncidentID(p.Check, p.keys[0], started), started
+	describe(&incident, p, now)
+	return incident
 }
 
-// describe copies the current state of a problem to its incident.
-func describe(incident *extension.Incident, p problem) {
+// describe copies the current state of a problem to its incident, for the next message.
+func describe(incident *extension.TrackedIncident, p problem, now time.Time) {
+	incident.Told = slices.Compact(slices.Sorted(slices.Values(slices.Concat(incident.Told, p.Facts()))))
+	incident.ToldAt = now
 	if incident.Severity != string(rules.Critical) {
 		incident.Severity = string(p.Severity)
 	}

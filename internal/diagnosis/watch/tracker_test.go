@@ -91,6 +91,14 @@ func TestFindingsBecomeIncidents(t *testing.T) {
 			slices.Repeat(phases{checks(10, filling), checks(10, finding(rules.DiskFull, rules.Critical, 1))}, 3),
 			"6 warning disk-filling, 14 critical disk-full",
 		},
+		"a broker dies while it is known to be slow": {
+			phases{checks(10, finding(rules.BrokerSlow, rules.Warning, 2)), checks(30, down)},
+			"6 warning broker-slow, 16 warning broker-down",
+		},
+		"a critical problem is repeated each day, and a warning is not": {
+			phases{checks(9000, noQuorum, filling)},
+			"4 critical no-controller, 6 warning disk-filling, 4324 critical no-controller, 8644 critical no-controller",
+		},
 		"a problem spreads": {
 			phases{checks(10, behind), checks(90, finding(rules.UnderReplicated, rules.Warning, 2, 3))},
 			"6 warning under-replicated, 25 warning under-replicated",

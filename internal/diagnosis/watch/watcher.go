@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/diagnosis/notify"
@@ -32,6 +33,8 @@ import (
 type Options struct {
 	Broker    int32
 	ClusterID string
+	// ClusterName returns the current value of the setting cluster.name.
+	ClusterName func() string
 	// Interval is doctor.interval.ms. With 0, the Watcher only keeps a copy of the incidents.
 	Interval time.Duration
 	// Collect takes a snapshot of the cluster; see snapshot.Collect.
@@ -58,6 +61,9 @@ type Watcher struct {
 	state state
 	// tracker is nil unless this broker runs the checks.
 	tracker *tracker
+	// hasFailed and applications are results of this broker's latest check.
+	hasFailed    bool
+	applications []applications.Status
 	// roundBegan is when Run last began a round.
 	roundBegan time.Time
 	// heardFrom is the broker that has last said that it runs the checks, at heardAt.
@@ -105,7 +111,9 @@ func (w *Watcher) Run(ctx context.Context) {
 // KeepSaved writes the incidents to the disk whenever they have changed, and a last time when ctx ends. It needs its own
 // goroutine, because a stalled disk is one of the problems to report.
 func (w *Watcher) KeepSaved(ctx context.Context) {
-	saved := new(state).digest()
+	// The times of the applications' writes change with every check. A crash may lose that much of them.
+	const writesInterval = 10 * time.Minute
+	saved, savedAt := new(state).digest(), time.Now()
 	hasWarned := false
 	for isLast := false; !isLast; {
 		select {
@@ -116,12 +124,13 @@ func (w *Watcher) KeepSaved(ctx context.Context) {
 		w.mu.Lock()
 		current := state{w.state.clone()}
 		w.mu.Unlock()
-		if current.digest() == saved {
+		areWritesDue := len(current.SilentSince) > 0 && (isLast || time.Since(savedAt) >= writesInterval)
+		if current.digest() == saved && !areWritesDue {
 			continue
 		}
 		err := vfs.WriteFileAtomic(w.opts.FS, w.path(), document.Encode(current.WatchState))
 		if err == nil {
-			saved = current.digest()
+			saved, savedAt = current.digest(), time.Now()
 		} else if !hasWarned {
 			w.opts.Logger.Warn("failed to save the findings; this will be retried", "file", w.path(), "cause", err)
 		}
@@ -140,6 +149,7 @@ func (w *Watcher) check(ctx context.Context) {
 		snapshot, err = w.opts.Collect(ctx, rules.Options{Timeout: checkTimeout})
 		if err == nil {
 			o.report = snapshot.Diagnose()
+			o.silentSince = snapshot.SilentSince(o.report)
 		}
 		return err
 	})
@@ -149,7 +159,7 @@ func (w *Watcher) check(ctx context.Context) {
 	if err != nil {
 		o.hasFailed = true
 		o.report.Unchecked = []rules.Unchecked{{Subject: "anything", Reason: err.Error()}}
-		o.report.Findings = rules.CheckWatcher(w.Status(extension.IncidentQuery{}).LatestCheck)
+		o.report.Findings = rules.FailedCheck(w.opts.Broker, err, w.Status(extension.IncidentQuery{}).LatestCheck)
 	}
 	o.wouldShow = func(f extension.IncidentFinding) bool { return err == nil && snapshot.WouldShow(o.report, f) }
 	reachedController := err == nil && snapshot.Quorum != nil
@@ -169,6 +179,10 @@ func (w *Watcher) apply(o observation, reachedController bool) (changed []extens
 		s.KnownSince = o.now
 	}
 	s.Watcher, s.CheckedAt = w.opts.Broker, o.now
+	w.hasFailed, w.applications = o.hasFailed, o.report.Applications
+	if o.silentSince != nil {
+		s.SilentSince = o.silentSince
+	}
 	if reachedController {
 		s.ReachedControllerAt = o.now
 	}

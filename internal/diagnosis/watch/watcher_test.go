@@ -3,6 +3,7 @@ package watch
 import (
 	"bufio"
 	"context"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -37,6 +39,8 @@ type cluster struct {
 	watchers                map[int32]*Watcher // of the running brokers
 	hasFault, webhookIsDown bool
 	checksPanic             bool
+	checksFail              error
+	heartbeats              int
 	cutOff                  int32 // from the other brokers and from the webhook
 	receivers               []notify.Receiver
 	checks, attempts        int
@@ -69,10 +73,16 @@ func (c *cluster) setFault(on bool) { c.locked(func() { c.hasFault = on }) }
 func (c *cluster) start(id int32) {
 	var w *Watcher
 	w = Open(Options{
-		Broker: id, ClusterID: "shop", Interval: 20 * time.Second,
+		Broker: id, ClusterID: "shop", ClusterName: func() string { return "" }, Interval: 20 * time.Second,
 		FS: c.disks[id], Dir: "/", Ledger: events.New(id, ""), Logger: slog.New(slog.DiscardHandler),
-		Collect: func(context.Context, rules.Options) (*rules.Snapshot, error) { return c.snapshot(w), nil },
-		Peers:   func() []int32 { return []int32{id%3 + 1, (id+1)%3 + 1} },
+		Collect: func(context.Context, rules.Options) (_ *rules.Snapshot, err error) {
+			c.locked(func() { err = c.checksFail })
+			if err != nil {
+				return nil, err
+			}
+			return c.snapshot(w), nil
+		},
+		Peers: func() []int32 { return []int32{id%3 + 1, (id+1)%3 + 1} },
 		Exchange: func(_ context.Context, peer int32, request extension.WatchExchange) (extension.WatchExchange, error) {
 			c.mu.Lock()
 			other, isCut := c.watchers[peer], c.cutOff == id || c.cutOff == peer
@@ -134,6 +144,11 @@ func (c *cluster) dialWebhook(from int32) (net.Conn, error) {
 		req, err := http.ReadRequest(bufio.NewReader(server))
 		if err != nil {
 			c.t.Error(err)
+			return
+		}
+		if req.Method == http.MethodGet {
+			c.locked(func() { c.heartbeats++ })
+			fmt.Fprint(server, "HTTP/1.1 204 No Content\r\n\r\n")
 			return
 		}
 		var m notify.Message
@@ -254,8 +269,36 @@ func TestAPanicInACheckIsReportedAndEndsNeitherTheBrokerNorAnIncident(t *testing
 		c.setFault(true)
 		c.expectWithin(2*time.Minute, "opened broker-down")
 		c.locked(func() { c.checksPanic = true })
-		c.expectWithin(2*time.Hour, "opened watch-incomplete")
+		c.expectWithin(2*time.Hour, "opened watch-failed")
 		c.locked(func() { c.checksPanic = false })
-		c.expectWithin(10*time.Minute, "ended watch-incomplete")
+		c.expectWithin(10*time.Minute, "ended watch-failed")
+	})
+}
+
+func TestExpiredCertificatesAreCriticalAndStopTheHeartbeat(t *testing.T) {
+	inCluster(t, func(c *cluster) {
+		expired := fmt.Errorf("connecting: %w", x509.CertificateInvalidError{Reason: x509.Expired})
+		c.locked(func() {
+			c.receivers = []notify.Receiver{
+				{Name: notify.Heartbeat, URL: "http://localhost/beat"}, {Name: notify.Webhook, URL: "http://localhost/hook", CriticalOnly: true},
+			}
+			c.checksFail = expired
+		})
+		c.expectWithin(2*time.Minute, "opened "+rules.WatchFailed)
+		c.locked(func() {
+			if c.heartbeats > 0 {
+				c.t.Errorf("got %d heartbeats from a cluster that cannot check itself, want none", c.heartbeats)
+			}
+			c.checksFail = nil
+		})
+		c.expectWithin(5*time.Minute, "ended "+rules.WatchFailed)
+		c.locked(func() {
+			if c.heartbeats == 0 {
+				c.t.Error("want the heartbeats to resume")
+			}
+		})
+		if got := rules.FailedCheck(1, expired, extension.LatestCheck{})[0].Summary; !strings.Contains(got, "certificates") {
+			c.t.Errorf("got %q, want the certificates to be named", got)
+		}
 	})
 }

@@ -68,6 +68,10 @@ var (
 		Doc:         "Returns the past lag of a group.",
 		OnResources: "DESCRIBE on the group and on its topics.",
 	})
+	Applications = declare[None, extension.DeclaredApplications](Spec{
+		Name: "Applications", To: Broker, OnCluster: describe, Unaudited: true, MaxBytes: small,
+		Doc: "Returns the cluster's name, its applications, and when each has last written to the broker.",
+	})
 	Incidents = declare[extension.IncidentQuery, extension.WatchStatus](Spec{
 		Name: "Incidents", To: Broker, OnCluster: describe, Unaudited: true, MaxBytes: small,
 		Doc:         "Returns the problems that the cluster has found in itself, and the state of its notifications.",

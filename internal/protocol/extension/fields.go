@@ -89,6 +89,9 @@ var (
 	TagOffsetTimes = declare(32021, "ListOffsets, partition",
 		"In a request, offsets (int64). In the response, the log start offset, the local log start offset"+
 			" and a timestamp for each (int64).")
+	TagNextRecords = declare(32022, "ListOffsets, partition",
+		"Beside tag 32021, for each of its offsets. In a request, the ReaderID (int64) of the consumer. In the response, the "+
+			"offset of the first unread record, and the milliseconds since that record has arrived (int64).")
 	TagForwarding = declare(32000, "Envelope",
 		"In a request, a Forwarder: the broker, its quorum epoch, and how the client has logged in. In the response, a "+
 			"ForwardOutcome: the metadata offset and the denied operations. Both are in the flexible encoding.")
@@ -109,6 +112,8 @@ var (
 		"The client ID and the host that last used the transactional ID, in the flexible encoding.")
 	TagGroupProgress = declare(32040, "OffsetFetch, group",
 		"In a request, any value that is not empty. In the response, a JSON GroupProgress.")
+	TagGroupReading = declare(32041, "OffsetFetch, group",
+		"In a request, any value that is not empty. In the response, a JSON GroupReading, unless that is empty.")
 	TagBacklog = declare(32040, "ListOffsets, partition",
 		"In a request, a JSON list of BacklogPosition. In the response, a JSON Backlog.")
 	TagOutOfService = declare(32090, "DescribeCluster response, broker",

@@ -5,6 +5,7 @@ const (
 	FileRaftState          = "raft-state"
 	FileQuorumForming      = "quorum-forming"
 	FileWatchState         = ".stele-incidents.json"
+	FileArrivals           = ".stele-arrivals.json"
 	FileTakeoverChecked    = "takeover-checked"
 	FileMinQuorumEpoch     = "min-quorum-epoch"
 	FileMetadataCopy       = "metadata-copy.json"
@@ -47,6 +48,8 @@ func Files() []File {
 			"A document with the first epoch of the latest recovered quorum that the broker has followed."},
 		{FileWatchState, "metadata directory",
 			"A document with the incidents of the last week, and the notifications that were delivered."},
+		{FileArrivals, "metadata directory",
+			"A document with the past ends of each log, which show when its records have arrived. It may be deleted at any time."},
 		{FileMetadataCopy, "metadata directory",
 			"A document with a broker's metadata at its last shutdown. Only quorum recovery reads it."},
 		{FileMirrorPointPrefix, "metadata directory",

@@ -113,18 +113,27 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 	add("relied to", &compacted.UnknownTags)
 
 	var list kmsg.ListOffsetsRequestTopicPartition
-	SetLagOffsets(&list, []int64{1, 2})
+	SetLagPositions(&list, []LagPosition{{Offset: 1}, {Offset: 2}})
 	add("lag offsets", &list.UnknownTags)
 
 	var listed kmsg.ListOffsetsResponseTopicPartition
 	SetOffsetTimes(&listed, OffsetTimes{LogStart: 1, LocalStart: 2, Timestamps: []int64{3, TimeNoRecord}})
 	add("offset times", &listed.UnknownTags)
 
+	var listUncommitted kmsg.ListOffsetsRequestTopicPartition
+	SetLagPositions(&listUncommitted, []LagPosition{{Offset: -1, Reader: 7}})
+	add("lag position of a reader", &listUncommitted.UnknownTags)
+
+	var listedNext kmsg.ListOffsetsResponseTopicPartition
+	SetOffsetTimes(&listedNext, OffsetTimes{LogStart: 1, LocalStart: 2, Timestamps: []int64{3}, Next: []NextRecord{{Offset: 4, WaitedMs: 5}}})
+	add("next records", &listedNext.UnknownTags)
+
 	for _, value := range []any{
 		new(NodeStatus), new(TierStatus), new(Restore), new(Restored), new(DiskSpace), new(InFlight),
 		new(Disconnect), new(Disconnected), new(Salvage), new(Salvaged),
 		new(activity.Query), new(activity.Report), new(LagHistory),
 		new(GroupProgress), new(BacklogPosition), new(Backlog),
+		new(GroupReading), new(DeclaredApplications), new(PartitionArrivals),
 		new(Purge), new(Purged),
 		new(BrokerChange), new(BrokerChanged), new(OutOfService), new(Adopt), new(Adopted),
 		new(BalancerStatus),

@@ -4,8 +4,6 @@ import (
 	"encoding/binary"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
@@ -180,54 +178,6 @@ type Certificate struct {
 	Store    string    `json:"store"`
 	Subject  string    `json:"subject"`
 	NotAfter time.Time `json:"notAfter"`
-}
-
-// Special values in OffsetTimes.Timestamps.
-const (
-	TimeUnknown = -1
-	// TimeNoRecord means that there are only transaction markers, or nothing, up to the high watermark.
-	TimeNoRecord = -2
-)
-
-// OffsetTimes is a leader's response to SetLagOffsets.
-type OffsetTimes struct {
-	LogStart, LocalStart int64
-	// Timestamps has, for each requested offset, the largest timestamp (Unix ms) of the first local data batch at or
-	// after it. For an offset below LocalStart, the record at that offset was older.
-	Timestamps []int64
-}
-
-// SetLagOffsets asks for the timestamps at the given offsets, in addition to the partition's ordinary result.
-func SetLagOffsets(p *kmsg.ListOffsetsRequestTopicPartition, offsets []int64) {
-	TagOffsetTimes.Set(&p.UnknownTags, appendInt64s(nil, offsets...))
-}
-
-// LagOffsets returns up to limit of the offsets that SetLagOffsets added. ok is false if it added none.
-func LagOffsets(p *kmsg.ListOffsetsRequestTopicPartition, limit int) (offsets []int64, ok bool) {
-	field := TagOffsetTimes.Get(&p.UnknownTags)
-	return int64s(field[:min(len(field), 8*limit)]), len(field) > 0
-}
-
-// SetOffsetTimes adds the response to SetLagOffsets.
-func SetOffsetTimes(p *kmsg.ListOffsetsResponseTopicPartition, t OffsetTimes) {
-	TagOffsetTimes.Set(&p.UnknownTags, appendInt64s(appendInt64s(nil, t.LogStart, t.LocalStart), t.Timestamps...))
-}
-
-// OffsetTimesOf returns what SetOffsetTimes added. ok is false if the broker added nothing.
-func OffsetTimesOf(p *kmsg.ListOffsetsResponseTopicPartition) (t OffsetTimes, ok bool) {
-	values := int64s(TagOffsetTimes.Get(&p.UnknownTags))
-	if len(values) < 2 {
-		return OffsetTimes{LogStart: -1, LocalStart: -1}, false
-	}
-	return OffsetTimes{values[0], values[1], values[2:]}, true
-}
-
-// At returns the timestamp for the i-th requested offset. A broker omits those beyond its limit per request.
-func (t OffsetTimes) At(i int) int64 {
-	if i >= len(t.Timestamps) {
-		return TimeUnknown
-	}
-	return t.Timestamps[i]
 }
 
 func appendInt64s(field []byte, values ...int64) []byte {

@@ -54,6 +54,11 @@ type IncidentFinding struct {
 	Groups   []string `json:"groups,omitempty"`
 	// CrashLoop is set if the consumer of a stopped group keeps starting and failing.
 	CrashLoop bool `json:"crashLoop,omitempty"`
+	// Application is the declared application that the finding is about, and Notify the list `notify` of its entry.
+	Application string   `json:"application,omitempty"`
+	Notify      []string `json:"notify,omitempty"`
+	// Declaration says which line in cluster.yaml replaces the guess behind the finding.
+	Declaration string `json:"declaration,omitempty"`
 }
 
 // IncidentQuery selects the incidents that were open at some time from Since to Until. A zero Until means now. With a
@@ -86,6 +91,9 @@ type LatestCheck struct {
 	Incomplete       string           `json:"incomplete,omitempty"`
 	IncompleteChecks int              `json:"incompleteChecks,omitempty"`
 	Receivers        []ReceiverStatus `json:"receivers"`
+	// SilentSince has, by application, the time in Unix ms since which the checks have seen no write of it. It is replaced as a
+	// whole, and never modified.
+	SilentSince map[string]int64 `json:"silentSince,omitempty"`
 }
 
 // ReachedController reports whether the active controller has responded in the latest check.
@@ -93,7 +101,7 @@ func (c LatestCheck) ReachedController() bool { return c.ReachedControllerAt.Equ
 
 // ReceiverStatus describes the deliveries to one receiver of notifications. It never contains the receiver's URL.
 type ReceiverStatus struct {
-	// Name is "webhook", "slack", "alertmanager", "mail" or "heartbeat".
+	// Name is "webhook", "slack", "alertmanager", "mail" or "heartbeat". A name and a dot may precede that.
 	Name         string    `json:"name"`
 	CriticalOnly bool      `json:"criticalOnly,omitempty"`
 	LastSuccess  time.Time `json:"lastSuccess,omitzero"`
@@ -135,6 +143,9 @@ type TrackedIncident struct {
 	// incident was never meant has no entry.
 	Message   int            `json:"message"`
 	Delivered map[string]int `json:"delivered,omitempty"`
+	// Told has the facts that the messages have reported so far; see rules.Problem.Facts. ToldAt is the time of the latest message.
+	Told   []string  `json:"told,omitempty"`
+	ToldAt time.Time `json:"toldAt,omitzero"`
 }
 
 // WatchExchange is the request and the response with which two brokers compare their WatchState.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 // A leader samples the end of each log, so that it can tell for how long records have been waiting for a consumer.
@@ -85,17 +86,59 @@ func (m *Manager) sampleEnds() {
 }
 
 // Backlog returns the recent ends of the log and, for each position, the first record that a consumer has yet to
-// process. It leaves AcknowledgedMs at -1.
-func (p *Partition) Backlog(positions []extension.BacklogPosition) extension.Backlog {
+// process. It leaves AcknowledgedMs at -1, and omits the positions for which no lookups are left.
+func (p *Partition) Backlog(positions []extension.BacklogPosition, lookups *Lookups) extension.Backlog {
 	backlog := extension.Backlog{Ends: p.ends.list(p.m.now())}
 	v := p.log().View()
 	defer v.Release()
 	backlog.Ends = append(backlog.Ends,
 		extension.PastEnd{HighWatermark: v.HighWatermark, LastStableOffset: v.LastStableOffset})
 	for _, position := range positions {
-		next := v.NextRecord(position.Offset)
-		backlog.Waiting = append(backlog.Waiting,
-			extension.WaitingRecord{Offset: next, MayBeGap: next >= 0 && v.MayBeGap(next), AcknowledgedMs: -1})
+		if *lookups <= 0 {
+			break
+		}
+		next, isCertain := lookups.nextRecord(v, position.Offset)
+		waiting := extension.WaitingRecord{Offset: -1, AcknowledgedMs: -1}
+		if next < v.HighWatermark {
+			waiting.Offset, waiting.MayBeGap = next, !isCertain || v.MayBeGap(next)
+		}
+		backlog.Waiting = append(backlog.Waiting, waiting)
 	}
 	return backlog
+}
+
+// Lookups is the number of searches for a record that one request may still make.
+type Lookups int
+
+// nextRecord is log.View.NextRecord. isCertain is false if the search has given up.
+func (l *Lookups) nextRecord(v *log.View, offset int64) (next int64, isCertain bool) {
+	const headersPerLookup = 32 // a long search counts as several
+	next, skipped := v.NextRecord(offset)
+	*l -= Lookups(1 + skipped/headersPerLookup)
+	return next, skipped < log.MaxBatchesSkipped
+}
+
+// Unread returns, for each offset, the first record below bound that a consumer at that offset has yet to process. It
+// omits the offsets for which no lookups are left.
+func (p *Partition) Unread(offsets []int64, bound int64, lookups *Lookups) extension.OffsetTimes {
+	v := p.log().View()
+	defer v.Release()
+	now := p.m.now().UnixMilli()
+	times := extension.OffsetTimes{LogStart: v.LogStartOffset, LocalStart: v.LocalLogStartOffset}
+	for _, offset := range offsets {
+		if *lookups <= 0 {
+			break
+		}
+		next, _ := lookups.nextRecord(v, offset)
+		if next >= min(bound, v.HighWatermark) {
+			times.Timestamps = append(times.Timestamps, extension.TimeNoRecord)
+			times.Next = append(times.Next, extension.NextRecord{Offset: bound})
+			continue
+		}
+		timestamp := max(v.TimestampAt(max(next, v.LocalLogStartOffset)), extension.TimeUnknown)
+		arrived := p.m.arrivals.of(p.topicIDPartition(), next, timestamp, now)
+		times.Timestamps = append(times.Timestamps, timestamp)
+		times.Next = append(times.Next, extension.NextRecord{Offset: next, WaitedMs: now - arrived})
+	}
+	return times
 }

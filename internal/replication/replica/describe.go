@@ -121,19 +121,6 @@ func (p *Partition) ProducerStates() ([]log.ProducerState, error) {
 	return p.log().ProducerStates(), nil
 }
 
-// NextTimestamps calls yield with the result of log.View.NextTimestamp for each offset, and returns the log start
-// offset and the local log start offset. Records at or above bound or the high watermark are ignored.
-func (p *Partition) NextTimestamps(
-	offsets []int64, bound int64, yield func(timestamp int64, found bool),
-) (logStart, localStart int64) {
-	v := p.log().View()
-	defer v.Release()
-	for _, offset := range offsets {
-		yield(v.NextTimestamp(offset, min(bound, v.HighWatermark)))
-	}
-	return v.LogStartOffset, v.LocalLogStartOffset
-}
-
 // OldTransactions returns the led partitions with an open transaction that has been idle for longer than any
 // transaction's timeout.
 func (m *Manager) OldTransactions() (old []kafka.TopicPartition) {

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/diskspace"
 )
@@ -70,7 +71,7 @@ func TestEachLogDirectoryHasItsOwnDiskSpaceAndGrowth(t *testing.T) {
 	})
 }
 
-func TestNextTimestampsIgnoreRecordsAboveEitherBound(t *testing.T) {
+func TestUnreadIgnoresRecordsAboveEitherBound(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.create("t", 1, 1, 2)
@@ -79,12 +80,8 @@ func TestNextTimestampsIgnoreRecordsAboveEitherBound(t *testing.T) {
 	}
 	n.fetch(replicate(2, 2))
 	for bound, want := range map[int64][]int64{1: {100}, 3: {100, 200}} {
-		var got []int64
-		n.partition("t").NextTimestamps([]int64{0, 1, 2}, bound, func(timestamp int64, found bool) {
-			if found {
-				got = append(got, timestamp)
-			}
-		})
+		times := n.partition("t").Unread([]int64{0, 1, 2}, bound, new(Lookups(10)))
+		got := slices.DeleteFunc(times.Timestamps, func(timestamp int64) bool { return timestamp == extension.TimeNoRecord })
 		if !slices.Equal(got, want) {
 			t.Errorf("below %d and the high watermark 2, the timestamps are %v, want %v", bound, got, want)
 		}

@@ -156,6 +156,8 @@ type Manager struct {
 
 	stopComparing context.CancelFunc // ends compareMovedLogs
 
+	arrivals arrivals
+
 	closing   chan struct{} // closed when Close begins
 	stopped   sync.WaitGroup
 	closeOnce sync.Once

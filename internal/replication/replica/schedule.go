@@ -67,6 +67,7 @@ func (m *Manager) schedule() {
 			m.retain()
 		case <-ends.C:
 			m.sampleEnds()
+			m.sampleArrivals()
 		case <-laggards.C:
 			for _, p := range m.partitions() {
 				p.shrinkISR(m.now())

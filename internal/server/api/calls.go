@@ -35,6 +35,7 @@ var brokerCalls = bySpec(
 	handleCall(call.Salvage, (*brokerAPI).salvage),
 	handleCall(call.PurgeOwner, (*brokerAPI).purge),
 	handleCall(call.ReportFailure, (*brokerAPI).recordBrokerFailure),
+	handleCall(call.Applications, (*brokerAPI).describeApplications),
 	handleCall(call.Incidents, (*brokerAPI).describeIncidents),
 	handleCall(call.WatchExchange, (*brokerAPI).exchangeIncidents),
 	handleCall(call.TestNotification, (*brokerAPI).testNotification),

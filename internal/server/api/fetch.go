@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"errors"
+	"net/netip"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -224,6 +225,8 @@ func (a *brokerAPI) fetchResponse(
 ) {
 	resp.SessionID = session.SessionID
 	endpoints := leaderEndpoints{image: a.image(), listener: r.Listener}
+	host, _ := netip.AddrFromSlice(r.ClientAddr)
+	reader := extension.ReaderID(r.ClientID, host)
 	next := 0
 	for i := range session.Targets {
 		t := &session.Targets[i]
@@ -248,8 +251,12 @@ func (a *brokerAPI) fetchResponse(
 			}
 			if p.ErrorCode == kerr.OffsetOutOfRange.Code && req.ReplicaID < 0 && !isRepair(r, req) {
 				a.recordOutOfRange(r, result.Partitions[next].Err)
-			} else if p.ErrorCode == 0 && req.ReplicaID < 0 && a.resets.any() {
-				a.recordReset(r, kafka.TopicPartition{Topic: cmp.Or(t.Topic, t.Name), Partition: t.Partition}, t.FetchOffset)
+			} else if p.ErrorCode == 0 && req.ReplicaID < 0 {
+				tp := kafka.TopicPartition{Topic: cmp.Or(t.Topic, t.Name), Partition: t.Partition}
+				a.firstFetches.note(reader, tp, t.FetchOffset)
+				if a.resets.any() {
+					a.recordReset(r, tp, t.FetchOffset)
+				}
 			}
 			next++
 		}

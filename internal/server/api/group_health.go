@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -38,29 +39,27 @@ func (a *brokerAPI) addGroupProgress(r *network.Request, out *kmsg.OffsetFetchRe
 // maxBacklogField bounds what decoding one partition's positions can allocate.
 const maxBacklogField = 256 << 10
 
-// addBacklog serves extension.TagBacklog for a partition that the client may describe. It returns how many of the
-// allowed lookups it made.
+// addBacklog serves extension.TagBacklog for a partition that the client may describe.
 func (a *brokerAPI) addBacklog(
 	r *network.Request, topic string, requested *kmsg.ListOffsetsRequestTopicPartition,
-	result *kmsg.ListOffsetsResponseTopicPartition, allowed int,
-) int {
+	result *kmsg.ListOffsetsResponseTopicPartition, lookups *replica.Lookups,
+) {
 	field := extension.TagBacklog.Get(&requested.UnknownTags)
-	if field == nil || result.ErrorCode != 0 || allowed == 0 {
-		return 0
+	if field == nil || result.ErrorCode != 0 || *lookups <= 0 {
+		return
 	}
 	var positions []extension.BacklogPosition
 	if len(field) > maxBacklogField || json.Unmarshal(field, &positions) != nil || len(positions) == 0 {
 		result.ErrorCode = kerr.InvalidRequest.Code
-		return 0
+		return
 	}
 	p, err := a.Replicas.Partition(topic, requested.Partition)
 	known, found := a.image().Topic(topic)
 	if err != nil || !found {
-		return 0 // the partition has just been moved or deleted
+		return // the partition has just been moved or deleted
 	}
-	positions = positions[:min(len(positions), allowed)]
-	backlog := p.Backlog(positions)
-	for i, position := range positions {
+	backlog := p.Backlog(positions, lookups)
+	for i, position := range positions[:len(backlog.Waiting)] {
 		if position.ShareGroup == "" {
 			continue
 		}
@@ -75,7 +74,6 @@ func (a *brokerAPI) addBacklog(
 	}
 	encoded, _ := json.Marshal(backlog) // cannot fail
 	extension.TagBacklog.Set(&result.UnknownTags, encoded)
-	return len(positions)
 }
 
 // groupEvents serves call.GroupEvents. Unlike readLedger it needs no READ on the events topic, and does not create that

@@ -167,6 +167,9 @@ func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest
 			if out.ErrorCode == 0 && extension.TagGroupProgress.Get(&requested.UnknownTags) != nil {
 				a.addGroupProgress(r, &out)
 			}
+			if out.ErrorCode == 0 && extension.TagGroupReading.Get(&requested.UnknownTags) != nil {
+				a.addGroupReading(r, &out)
+			}
 			if !r.Reserve(&out) {
 				return resp
 			}

@@ -66,6 +66,8 @@ type Node struct {
 	// Activity and Health report on the clients of this broker.
 	Activity func(activity.Query) activity.Report
 	Health   func() activity.Health
+	// LastWrites is activity.Recorder.LastWrites.
+	LastWrites func() ([]activity.LastWrite, time.Duration)
 }
 
 // BrokerAPI serves broker listeners. It is created before the broker, because listeners must be bound before their
@@ -139,6 +141,7 @@ type brokerAPI struct {
 	brokerSessions *fetchsession.Cache // separate, so that clients cannot evict followers
 	creating       *topicCreation
 	resets         pendingResets
+	firstFetches   firstFetches
 	callCounts     map[*call.Spec]*atomic.Int64 // the keys never change
 	// copyingOffsets has one unit taken during each call.CopyOffsets, so that a forced promotion can wait for them.
 	copyingOffsets *semaphore.Weighted

@@ -4,8 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
@@ -145,41 +143,4 @@ func (a *brokerAPI) addDamageAndDiscarded(r *network.Request, status *extension.
 	all := append(losses, requested...)
 	status.Discarded = all[:min(len(all), extension.MaxListed)]
 	status.MoreDiscarded = len(all) - len(status.Discarded)
-}
-
-// maxLagLookups limits the offsets of one ListOffsets request whose timestamps are read from disk.
-const maxLagLookups = 20_000
-
-// addOffsetTimes serves extension.SetLagOffsets for a partition whose high watermark is in result. It returns how many of
-// the allowed lookups it made.
-func (a *brokerAPI) addOffsetTimes(
-	topic string, requested *kmsg.ListOffsetsRequestTopicPartition, result *kmsg.ListOffsetsResponseTopicPartition,
-	allowed int,
-) int {
-	offsets, ok := extension.LagOffsets(requested, allowed)
-	if !ok || result.ErrorCode != 0 {
-		return 0
-	}
-	p, err := a.Replicas.Partition(topic, requested.Partition)
-	if err != nil {
-		return 0
-	}
-	var times extension.OffsetTimes
-	times.LogStart, times.LocalStart = p.NextTimestamps(offsets, result.Offset, func(timestamp int64, found bool) {
-		if !found {
-			timestamp = extension.TimeNoRecord
-		}
-		times.Timestamps = append(times.Timestamps, timestamp)
-	})
-	extension.SetOffsetTimes(result, times)
-	return len(offsets)
-}
-
-// measuresLag reports whether a broker sent this topic for its lag metrics. Brokers need only CLUSTER_ACTION.
-func measuresLag(r *network.Request, topic *kmsg.ListOffsetsRequestTopic) bool {
-	if len(topic.Partitions) == 0 {
-		return false
-	}
-	_, ok := extension.LagOffsets(&topic.Partitions[0], 0)
-	return ok && permitsCluster(r, security.ClusterAction)
 }

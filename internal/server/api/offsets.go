@@ -83,8 +83,8 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 				if p.ErrorCode == kerr.OffsetNotAvailable.Code && req.Version < 5 {
 					p.ErrorCode = kerr.LeaderNotAvailable.Code
 				}
-				lookups -= a.addOffsetTimes(topic.Topic, &topic.Partitions[k], &p, lookups)
-				lookups -= a.addBacklog(r, topic.Topic, &topic.Partitions[k], &p, lookups)
+				a.addOffsetTimes(topic.Topic, &topic.Partitions[k], &p, &lookups)
+				a.addBacklog(r, topic.Topic, &topic.Partitions[k], &p, &lookups)
 			}
 			out.Partitions = append(out.Partitions, p)
 		}

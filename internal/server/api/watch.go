@@ -49,7 +49,7 @@ func (a *brokerAPI) exchangeIncidents(r *network.Request, theirs extension.Watch
 // testNotification serves call.TestNotification.
 func (a *brokerAPI) testNotification(r *network.Request, test extension.NotificationTest) ([]extension.NotificationResult, error) {
 	if test.URL != "" {
-		setting, isReceiver := config.BrokerDef("notify." + test.Receiver + ".url")
+		setting, isReceiver := config.LookupBroker(config.ReceiverSetting(test.Receiver))
 		if !isReceiver {
 			return nil, &call.Error{Code: kerr.InvalidRequest, Message: "there is no such kind of receiver"}
 		}

@@ -28,9 +28,9 @@ const (
 type TopicLag struct {
 	Group, Topic string
 	Records      int64     // summed over the partitions
-	Oldest       time.Time // timestamp of the oldest unconsumed batch; zero if there is none or it is unknown
+	Oldest       time.Time // the arrival of the oldest unread record; zero if there is none or it is unknown
 
-	oldestAt group.Commit // the commit that Oldest belongs to
+	oldestAt group.Position // the position that Oldest belongs to
 }
 
 // Lags is one measurement. It must not be modified.
@@ -45,9 +45,9 @@ type Lags struct {
 // LagMonitor measures the lag of the groups that this broker coordinates, on demand and for their history. A measurement
 // sends one request to each leader. It is safe for concurrent use.
 type LagMonitor struct {
-	broker  *lifecycle.Broker
-	leaders *lifecycle.Peers
-	commits func(ctx context.Context, limit int) ([]group.Commit, int)
+	broker    *lifecycle.Broker
+	leaders   *lifecycle.Peers
+	positions func(ctx context.Context, limit int) ([]group.Position, int)
 
 	// measuring is full during a measurement, so that concurrent callers share it. It guards at and last. Unlike a
 	// mutex, it lets a caller stop waiting.
@@ -58,12 +58,13 @@ type LagMonitor struct {
 	history lagHistory
 }
 
-// NewLagMonitor returns a monitor that reaches leaders on the given listener. commits is coordinator.Runtime.Commits.
+// NewLagMonitor returns a monitor that reaches leaders on the given listener. positions is
+// coordinator.Runtime.Positions.
 func NewLagMonitor(
-	b *lifecycle.Broker, listener string, commits func(ctx context.Context, limit int) ([]group.Commit, int),
+	b *lifecycle.Broker, listener string, positions func(ctx context.Context, limit int) ([]group.Position, int),
 ) *LagMonitor {
 	return &LagMonitor{
-		broker: b, leaders: lifecycle.NewPeers(b, listener, "stele-lag-monitor"), commits: commits,
+		broker: b, leaders: lifecycle.NewPeers(b, listener, "stele-lag-monitor"), positions: positions,
 		measuring: make(chan struct{}, 1),
 	}
 }
@@ -89,19 +90,19 @@ func (m *LagMonitor) Lags(ctx context.Context) Lags {
 }
 
 func (m *LagMonitor) measure(ctx context.Context) Lags {
-	commits, omitted := m.commits(ctx, maxLagOffsets)
+	positions, omitted := m.positions(ctx, maxLagOffsets)
 	image, queries := m.broker.Image(), map[int32]*extension.LagQuery{}
 	queryOf := map[kafka.TopicPartition]*extension.LagQuery{}
-	commits = slices.DeleteFunc(commits, func(c group.Commit) bool {
+	positions = slices.DeleteFunc(positions, func(c group.Position) bool {
 		p, ok := image.Partition(c.Topic, c.Partition)
-		if !ok || c.Offset < 0 {
+		if !ok {
 			return true
 		}
 		if queries[p.Leader] == nil {
 			queries[p.Leader] = &extension.LagQuery{}
 		}
 		queryOf[c.TopicPartition] = queries[p.Leader]
-		queries[p.Leader].Add(c.TopicPartition, c.Offset)
+		queries[p.Leader].Add(c.TopicPartition, c.LagPosition)
 		return false
 	})
 	var all sync.WaitGroup
@@ -113,17 +114,18 @@ func (m *LagMonitor) measure(ctx context.Context) Lags {
 		})
 	}
 	all.Wait()
-	lags := sumLags(commits, m.last, func(c group.Commit) extension.Lag {
-		return queryOf[c.TopicPartition].Lag(c.TopicPartition, c.Offset)
+	now := time.Now()
+	lags := sumLags(positions, m.last, now, func(c group.Position) extension.Lag {
+		return queryOf[c.TopicPartition].Lag(c.TopicPartition, c.LagPosition, now)
 	})
 	lags.Unknown += omitted
 	return lags
 }
 
-// sumLags adds up the lags by group and topic. Where the record at an unchanged offset can no longer be read, it keeps
-// the timestamp of the previous measurement, so that the lag of a stuck group continues to grow.
-func sumLags(commits []group.Commit, previous Lags, lagOf func(group.Commit) extension.Lag) (lags Lags) {
-	remembered := map[group.Commit]time.Time{}
+// sumLags adds up the lags by group and topic. While a leader is unavailable, it keeps the arrival time of the previous
+// measurement, so that the delay of a stuck group continues to grow.
+func sumLags(positions []group.Position, previous Lags, now time.Time, lagOf func(group.Position) extension.Lag) (lags Lags) {
+	remembered := map[group.Position]time.Time{}
 	for _, t := range previous.Topics {
 		if !t.Oldest.IsZero() {
 			remembered[t.oldestAt] = t.Oldest
@@ -131,13 +133,13 @@ func sumLags(commits []group.Commit, previous Lags, lagOf func(group.Commit) ext
 	}
 	index := map[[2]string]int{}
 	lags.incomplete = map[string]bool{}
-	for _, c := range commits {
+	for _, c := range positions {
 		lag := lagOf(c)
-		oldest, known := remembered[c]
-		if lag.Exact || !known || (lag.Records == 0 && c.Offset >= lag.LogStart) {
-			if oldest = (time.Time{}); lag.Timestamp >= 0 {
-				oldest = time.UnixMilli(lag.Timestamp)
-			}
+		var oldest time.Time
+		if lag.Delay < 0 {
+			oldest = remembered[c]
+		} else if lag.Records > 0 {
+			oldest = now.Add(-lag.Delay)
 		}
 		if lag.Records < 0 || (lag.Records > 0 && oldest.IsZero()) {
 			lags.Unknown++
@@ -159,7 +161,6 @@ func sumLags(commits []group.Commit, previous Lags, lagOf func(group.Commit) ext
 			t.Oldest, t.oldestAt = oldest, c
 		}
 	}
-	now := time.Now()
 	slices.SortFunc(lags.Topics, func(a, b TopicLag) int {
 		return cmp.Or(cmp.Compare(b.Age(now), a.Age(now)), cmp.Compare(b.Records, a.Records),
 			cmp.Compare(a.Group, b.Group), cmp.Compare(a.Topic, b.Topic))
@@ -167,7 +168,7 @@ func sumLags(commits []group.Commit, previous Lags, lagOf func(group.Commit) ext
 	return lags
 }
 
-// Age returns the lag in time, or 0 if there is none or it is unknown.
+// Age returns the delay, or 0 if there is none or it is unknown.
 func (t TopicLag) Age(now time.Time) time.Duration {
 	if t.Oldest.IsZero() {
 		return 0

@@ -15,15 +15,15 @@ func TestHistorySumsTheTopicsOfAGroupAndNotesUnknownPartitions(t *testing.T) {
 	t.Parallel()
 	now := time.UnixMilli(1_000_000)
 	lagOf := map[string]extension.Lag{
-		"new": {Records: 2, Timestamp: 999_000}, "old": {Records: 5, Timestamp: 940_000},
-		"leaderless": {Records: -1, Timestamp: -1},
+		"new": {Records: 2, Delay: time.Second}, "old": {Records: 5, Delay: time.Minute},
+		"leaderless": {Records: -1, Delay: -1},
 	}
-	var commits []group.Commit
+	var commits []group.Position
 	for topic := range lagOf {
-		commits = append(commits, group.Commit{Group: "g", TopicPartition: kafka.TopicPartition{Topic: topic}})
+		commits = append(commits, group.Position{Group: "g", TopicPartition: kafka.TopicPartition{Topic: topic}})
 	}
 	var h lagHistory
-	h.add(now, sumLags(commits, Lags{}, func(c group.Commit) extension.Lag { return lagOf[c.Topic] }))
+	h.add(now, sumLags(commits, Lags{}, now, func(c group.Position) extension.Lag { return lagOf[c.Topic] }))
 
 	points, topics := h.of("g")
 	want := []extension.LagPoint{{Time: now.UnixMilli(), Records: 7, Seconds: 60, Incomplete: true}}

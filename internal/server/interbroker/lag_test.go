@@ -2,30 +2,32 @@ package interbroker
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
-func TestStuckGroupKeepsItsOldestTimestamp(t *testing.T) {
+func TestTheDelayOfAStuckGroupGrowsWhileItsLeaderIsDown(t *testing.T) {
 	t.Parallel()
 	var lags Lags
+	now := time.Unix(1000, 0)
 	for _, step := range []struct {
 		what   string
 		offset int64
 		lag    extension.Lag
-		oldest int64 // 0 for none
+		want   time.Duration
 	}{
-		{"behind", 5, extension.Lag{Records: 9, Timestamp: 1000, Exact: true}, 1000},
-		{"its leader is down", 5, extension.Lag{LogStart: -1, Records: -1, Timestamp: -1}, 1000},
-		{"its record was deleted", 5, extension.Lag{LogStart: 8, Records: 6, Timestamp: 2000}, 1000},
-		{"it moves on", 9, extension.Lag{LogStart: 8, Records: 5, Timestamp: 3000, Exact: true}, 3000},
-		{"it catches up", 14, extension.Lag{LogStart: 8, Timestamp: -1}, 0},
+		{"behind", 5, extension.Lag{Records: 9, Delay: time.Minute}, time.Minute},
+		{"its leader is down", 5, extension.Lag{LogStart: -1, Records: -1, Delay: -1}, 2 * time.Minute},
+		{"it moves on", 9, extension.Lag{Records: 5, Delay: time.Second}, time.Second},
+		{"it catches up", 14, extension.Lag{}, 0},
 	} {
-		lags = sumLags([]group.Commit{{Group: "g", Offset: step.offset}}, lags,
-			func(group.Commit) extension.Lag { return step.lag })
-		if got := max(0, lags.Topics[0].Oldest.UnixMilli()); got != step.oldest {
-			t.Errorf("%s: oldest timestamp %d, want %d", step.what, got, step.oldest)
+		now = now.Add(time.Minute)
+		positions := []group.Position{{Group: "g", LagPosition: extension.LagPosition{Offset: step.offset}}}
+		lags = sumLags(positions, lags, now, func(group.Position) extension.Lag { return step.lag })
+		if got := lags.Topics[0].Age(now); got != step.want {
+			t.Errorf("%s: the delay is %v, want %v", step.what, got, step.want)
 		}
 	}
 }

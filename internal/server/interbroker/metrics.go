@@ -12,11 +12,12 @@ var catalog metrics.Catalog
 
 var (
 	metricLagRecords = catalog.Gauge("stele_group_lag_records",
-		"Records between a group's committed offsets and the high watermarks, by group and topic. Reported by "+
+		"Records from a group's first unread record to the end of each partition, by group and topic. Reported by "+
 			"the group's coordinator, for at most metrics.max.lag.series pairs.",
 		"")
 	metricLagSeconds = catalog.Gauge("stele_group_lag_seconds",
-		"Age of the oldest record batch that a group has not committed, by group and topic; 0 if it has caught up.", "")
+		"The delay: time since the arrival of the oldest record that a group should read and has not committed, by group "+
+			"and topic; 0 if it has caught up.", "")
 	metricMaxLag = catalog.Gauge("stele_group_max_lag_seconds",
 		"Highest stele_group_lag_seconds of all groups coordinated by this broker.", "")
 	metricLagOmitted = catalog.Gauge("stele_group_lag_omitted_series",

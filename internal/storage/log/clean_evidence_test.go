@@ -93,9 +93,8 @@ func TestReadersFindTheRecordsAfterManyEmptyBatches(t *testing.T) {
 	x := withKeys(t, "b"+strings.Repeat("a", 99)+"z", func(offset int) int32 { return int32(offset) })
 	x.mustPass()
 	v := x.viewUntilEnd(t)
-	expect(t, "the next record", v.NextRecord(1), 99)
-	timestamp, _ := v.NextTimestamp(1, v.HighWatermark)
-	expect(t, "the time of the next record", timestamp, ts0)
+	expect(t, "the next record", nextRecord(v, 1), 99)
+	expect(t, "the time of the next record", v.TimestampAt(99), ts0)
 	firstOffset := func(bound int64) int64 {
 		data := must(v.ReadPastEmpty(1, bound, 1<<20, true))
 		return record.Batch(must(data.ReadAll(nil))).BaseOffset()
@@ -153,5 +152,5 @@ func TestARepairCopiesASalvageOnlyOverRecordsThatAreLostHereToo(t *testing.T) {
 	if err := hasTheRecords.repairFrom(salvaged); !strings.Contains(fmt.Sprint(err), "has given up offsets 0 to 1") {
 		t.Errorf("the repair returned %v, want it to reject the salvaged replica", err)
 	}
-	expect(t, "the first record", hasTheRecords.viewUntilEnd(t).NextRecord(0), 0)
+	expect(t, "the first record", nextRecord(hasTheRecords.viewUntilEnd(t), 0), 0)
 }

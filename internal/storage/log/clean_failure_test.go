@@ -67,7 +67,7 @@ func TestTheCleanerCopiesABatchThatExceedsItsBuffer(t *testing.T) {
 	t.Parallel()
 	x, _ := supersededLog(t, cleanedBufSize)
 	x.mustPass()
-	expect(t, "the first record", x.viewUntilEnd(t).NextRecord(0), 2)
+	expect(t, "the first record", nextRecord(x.viewUntilEnd(t), 0), 2)
 	if got, want := x.offsets(), []int64{0, 1, 2, 3}; !slices.Equal(got, want) {
 		t.Errorf("the log has batches at the offsets %v, want %v", got, want)
 	}

@@ -104,14 +104,6 @@ func TestTimestampsOfBatchesAreFoundByOffset(t *testing.T) {
 	x.end(marker(7, 0, true, 0))
 	x.append(batch(1, 100, ts0+1))
 	v := x.viewUntilEnd(t)
-	for _, c := range []struct {
-		offset, bound, want int64
-		wantFound           bool
-	}{{1, 5, ts0 + 2, true}, {3, 5, ts0 + 1, true}, {3, 4, -1, false}, {5, 5, -1, false}} {
-		timestamp, found := v.NextTimestamp(c.offset, c.bound)
-		expect(t, fmt.Sprintf("NextTimestamp(%d, %d)", c.offset, c.bound), timestamp, c.want)
-		expect(t, fmt.Sprintf("found of NextTimestamp(%d, %d)", c.offset, c.bound), found, c.wantFound)
-	}
 	for offset, want := range map[int64]int64{-1: -1, 0: ts0 + 2, 4: ts0 + 1, 5: -1} {
 		expect(t, fmt.Sprintf("TimestampAt(%d)", offset), v.TimestampAt(offset), want)
 	}

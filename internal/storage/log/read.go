@@ -263,73 +263,57 @@ type Found struct {
 	Epoch             int32 // leader epoch of the batch, or -1
 }
 
-// maxBatchesSkipped bounds the work of NextTimestamp and NextRecord.
-const maxBatchesSkipped = 32
+// MaxBatchesSkipped bounds the work of NextRecord: 10,000 headers have 610 kB.
+const MaxBatchesSkipped = 10_000
 
-// NextTimestamp returns the largest timestamp (Unix ms) of the first local data batch with records in [offset, bound),
-// or -1 if that cannot be determined. found is false if the range has only transaction markers, empty batches
-// or nothing.
-func (v *View) NextTimestamp(offset, bound int64) (timestamp int64, found bool) {
-	offset = max(offset, v.LocalLogStartOffset)
-	for range maxBatchesSkipped {
-		if offset >= bound {
-			return -1, false
+// NextRecord returns the offset of the first record at or after offset that is neither a transaction marker nor aborted,
+// or HighWatermark if there is none. Most clients do not commit past those two, so they are no sign of a consumer's lag.
+// skipped counts the batches before that record.
+//
+// An offset that cannot be examined counts as a record: one in the remote tier, one that is unreadable, and the first
+// after MaxBatchesSkipped batches.
+func (v *View) NextRecord(offset int64) (next int64, skipped int) {
+	next = max(offset, v.LogStartOffset)
+	aborted := map[int64]bool{} // by producer ID, until the producer's next marker
+	for next < v.HighWatermark {
+		d, err := v.Read(next, v.HighWatermark, math.MaxInt32, true)
+		if err != nil {
+			return next, skipped
 		}
-		if v.usable() != nil {
-			break
+		if d.Length == 0 {
+			break // compaction has removed the rest
 		}
-		i := v.list.find(offset)
-		_, damaged := v.list.segs[i].unreadableAround(offset)
-		if isLost := damaged != nil && damaged.from <= offset; isLost && damaged.to < bound {
-			// The time of these records is unknown. The first record that a consumer can still get follows them.
-			offset = damaged.to
-			continue
+		from := next
+		for _, b := range d.headers() {
+			if skipped == MaxBatchesSkipped || v.hasRecordsForConsumers(b, aborted) {
+				return max(next, b.BaseOffset()), skipped
+			}
+			next = max(next, b.NextOffset())
+			skipped++
 		}
-		b, ok, err := v.locate(i, offset)
-		isLastSegment := i+1 == len(v.list.segs)
-		switch {
-		case err != nil, !ok && isLastSegment:
-			// There may be records, but their time is unknown.
-			return -1, true
-		case !ok: // compaction removed the rest of the segment
-			offset = v.list.segs[i+1].base
-		case b.control || b.empty:
-			// A consumer waits neither for a marker nor for records that compaction or a salvage has removed.
-			offset = v.after(b, bound)
-		default:
-			return max(b.maxTimestamp, -1), b.base < bound
+		if isUnreadable := next == from; isUnreadable {
+			return next, skipped
 		}
 	}
-	return -1, true
+	return v.HighWatermark, skipped
 }
 
-// NextRecord returns the offset of the first record in [offset, HighWatermark) that is neither a transaction marker nor
-// aborted. Clients do not commit past those two, so they are no sign of a consumer's lag. It returns -1 if there is no
-// such record, or if that cannot be determined.
-func (v *View) NextRecord(offset int64) int64 {
-	offset = max(offset, v.LogStartOffset)
-	if offset < v.LocalLogStartOffset {
-		return offset // in the remote tier, which is not worth a request: a consumer that far behind has records left
+// hasRecordsForConsumers reports whether a read_committed consumer gets records of a batch. The calls must follow the order
+// of the log. They keep aborted up to date, so that the index is searched only once for each aborted transaction.
+func (v *View) hasRecordsForConsumers(b record.Batch, aborted map[int64]bool) bool {
+	producer := b.ProducerID()
+	switch {
+	case b.IsControl():
+		delete(aborted, producer)
+		return false
+	case b.Count() == 0 || aborted[producer]:
+		return false
+	case !b.IsTransactional():
+		return true
 	}
-	for range maxBatchesSkipped {
-		if offset >= v.HighWatermark || v.usable() != nil {
-			return -1
-		}
-		i := v.list.find(offset)
-		b, ok, err := v.locate(i, offset)
-		isLastSegment := i+1 == len(v.list.segs)
-		switch {
-		case err != nil, !ok && isLastSegment, ok && b.base >= v.HighWatermark:
-			return -1
-		case !ok: // compaction removed the rest of the segment
-			offset = v.list.segs[i+1].base
-		case b.control || b.empty || v.isAborted(b):
-			offset = v.after(b, v.HighWatermark)
-		default:
-			return max(offset, b.base)
-		}
-	}
-	return -1
+	isOfProducer := func(t AbortedTxn) bool { return t.ProducerID == producer }
+	aborted[producer] = slices.ContainsFunc(v.AbortedTxns(b.BaseOffset(), b.NextOffset()), isOfProducer)
+	return !aborted[producer]
 }
 
 // MayBeGap reports whether a result of NextRecord may be an offset without a record. NextRecord reads only the headers of
@@ -340,12 +324,6 @@ func (v *View) MayBeGap(offset int64) bool {
 	}
 	b, ok, err := v.locate(v.list.find(offset), offset)
 	return err != nil || !ok || b.hasGaps
-}
-
-func (v *View) isAborted(b located) bool {
-	return b.producerID >= 0 && slices.ContainsFunc(v.AbortedTxns(b.base, b.last+1), func(t AbortedTxn) bool {
-		return t.ProducerID == b.producerID
-	})
 }
 
 // TimestampAt returns the largest timestamp (Unix ms) of the local batch that contains offset, or -1 if there is none

@@ -57,15 +57,6 @@ func (v *View) skipEmpty(offset, bound int64) int64 {
 	return offset
 }
 
-// after returns the offset at which a search for records continues after b.
-func (v *View) after(b located, bound int64) int64 {
-	if b.empty {
-		// A compacted log has an empty batch for each leader epoch whose records are all superseded.
-		return v.skipEmpty(b.last+1, bound)
-	}
-	return b.last + 1
-}
-
 // headers yields the position within d and the header of each batch that begins in d. It stops at an unreadable header.
 func (d Data) headers() iter.Seq2[int, record.Batch] {
 	return func(yield func(int, record.Batch) bool) {

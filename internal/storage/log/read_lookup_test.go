@@ -154,33 +154,34 @@ func TestAReadCrossesAGapBetweenSegmentsOnlyBelowItsBound(t *testing.T) {
 	expect(t, "the length of a read beyond that", must(v.Read(1, far+1, 1000, true)).Length, 100)
 }
 
-func TestTheNextTimestampIsThatOfTheFirstDataBatchInRange(t *testing.T) {
+func nextRecord(v *View, offset int64) int64 {
+	next, _ := v.NextRecord(offset)
+	return next
+}
+
+func TestTheNextRecordIsFoundAcrossGapsAndManyMarkers(t *testing.T) {
 	const far = 2 * beyondIndexRange
 	x := newTester(t, DefaultConfig()).open()
 	x.replicate(recordsAt(0, 1, 5, far))
-	for i := range int64(maxBatchesSkipped) {
+	for i := range int64(MaxBatchesSkipped + 1) {
 		x.replicate(placedAt(marker(1, 0, true, 0), far+1+i, 0))
 	}
-	x.log.SetHighWatermark(2)
+	const end = far + 2 + MaxBatchesSkipped
+	x.log.SetHighWatermark(end)
 	succeed(t, x.log.AdvanceLogStart(1, "test"))
 	v := x.viewUntilEnd(t)
-	for name, c := range map[string]struct {
-		offset, bound, timestamp int64
-		found                    bool
-	}{
-		"a deleted offset":           {0, 9, ts0 + 1, true},
-		"a gap":                      {2, 6, ts0 + 5, true},
-		"a gap up to the bound":      {2, 5, ts0 + 5, false},
-		"a gap after a segment":      {6, far + 1, ts0 + far, true},
-		"only markers":               {far + 2, v.EndOffset, -1, false},
-		"too many markers":           {far + 1, v.EndOffset, -1, true},
-		"offsets beyond the replica": {v.EndOffset, v.EndOffset + 1, -1, true},
+	for name, c := range map[string]struct{ offset, want int64 }{
+		"a deleted offset":           {0, 1},
+		"a gap":                      {2, 5},
+		"a gap after a segment":      {6, far},
+		"only markers":               {far + 2, end},
+		"too many markers":           {far + 1, end - 1},
+		"offsets beyond the replica": {end + 1, end},
 	} {
-		timestamp, found := v.NextTimestamp(c.offset, c.bound)
-		expect(t, "the result for "+name, fmt.Sprint(timestamp, found), fmt.Sprint(c.timestamp, c.found))
+		expect(t, "the result for "+name, nextRecord(v, c.offset), c.want)
 	}
 	x.log.MarkOffline(syscall.EIO)
-	expect(t, "the result for a failed log", fmt.Sprint(v.NextTimestamp(1, 9)), "-1 true")
+	expect(t, "the result for a failed log", nextRecord(v, 2), 2)
 }
 
 // viewQueries has the ways to read the log of withTimestamps, if it has at least three batches and starts at offset 1.
@@ -358,10 +359,10 @@ func TestTheNextRecordIsNeitherAMarkerNorAborted(t *testing.T) {
 	x.append(idempotent(1, 0, 1, 1, true))
 	x.end(marker(1, 0, false, 0))
 	x.append(idempotent(1, 0, 2, 1, true))
-	for _, c := range []struct{ offset, highWatermark, want int64 }{{0, 6, 1}, {2, 6, -1}, {2, 7, 6}} {
+	for _, c := range []struct{ offset, highWatermark, want int64 }{{0, 6, 1}, {2, 6, 6}, {2, 7, 6}} {
 		x.log.SetHighWatermark(c.highWatermark)
 		expect(t, fmt.Sprintf("the next record in [%d, %d)", c.offset, c.highWatermark),
-			x.viewUntilEnd(t).NextRecord(c.offset), c.want)
+			nextRecord(x.viewUntilEnd(t), c.offset), c.want)
 	}
 }
 
@@ -370,17 +371,14 @@ func TestEmptyBatchesAreNotTheNextRecord(t *testing.T) {
 	x.replicate(record.EmptyBatch(recordsAt(0)), record.NewEmptyBatch(1, 4, 0), recordsAt(5))
 	x.log.SetHighWatermark(6)
 	v := x.viewUntilEnd(t)
-	expect(t, "the next timestamp", fmt.Sprint(v.NextTimestamp(0, 6)), fmt.Sprint(ts0+5, true))
-	expect(t, "the next timestamp among empty batches", fmt.Sprint(v.NextTimestamp(0, 5)), "-1 false")
-	expect(t, "the next record", v.NextRecord(0), 5)
+	expect(t, "the next record", nextRecord(v, 0), 5)
 	expect(t, "a possible gap in a complete batch", v.MayBeGap(5), false)
 	expect(t, "a possible gap in a batch that has lost records", v.MayBeGap(2), true)
 }
 
-func TestTheNextTimestampInKnownDamageIsThatOfTheNextIntactBatch(t *testing.T) {
+func TestADamagedRecordStillCountsAsWaiting(t *testing.T) {
 	x := newReplica(t, 2)
-	want := x.viewUntilEnd(t).TimestampAt(9)
 	x.flip(0, 2*replicaBatch+record.HeaderSize, 1) // offsets 6 to 8
 	x.scrub()
-	expect(t, "the next timestamp", fmt.Sprint(x.viewUntilEnd(t).NextTimestamp(6, 24)), fmt.Sprint(want, true))
+	expect(t, "the next record", nextRecord(x.viewUntilEnd(t), 6), 6)
 }

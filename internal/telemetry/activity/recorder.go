@@ -17,6 +17,7 @@ type Recorder struct {
 	symptoms    symptoms
 	totals      level // since the last TakeTotals; only its current interval is used
 	established established
+	lastWrites  lastWrites
 
 	paused        [HealthSeconds]pause // indexed by the second, modulo the length
 	longestPause  pause                // of the last pauseMemory seconds
@@ -52,7 +53,7 @@ func NewRecorder(now time.Time) *Recorder {
 	return &Recorder{
 		started: now, history: newHistory(now), series: []Point{{Time: now}}, symptoms: symptoms{},
 		slowFollowers: map[int32]seconds{}, networks: networks{}, totals: level{bytes: totalsBytes},
-		established: established{},
+		established: established{}, lastWrites: lastWrites{},
 	}
 }
 
@@ -86,6 +87,7 @@ func (r *Recorder) add(now time.Time, sender Sender, all []buffered) {
 		b := &all[i]
 		r.history[0].add(Key{sender.Client, b.api, b.topic}, sender.Software, &b.counts)
 		r.established.note(sender.Client, b)
+		r.lastWrites.note(sender.Client, b)
 		r.totals.add(Key{Client: OtherClients, API: b.api, Topic: b.topic}, "", &b.counts)
 		r.symptoms.noteServed(sender.Client, b)
 		if b.topic != "" || b.api == Connection {

@@ -6,9 +6,6 @@ import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 final class Worker {
     static void run() {
         var settings = Application.consumerSettings("group.id=workers");
-        // A share consumer rejects these two settings of a client file, so docs/how-to/apply.md says to remove them.
-        settings.remove("auto.offset.reset");
-        settings.remove("isolation.level");
         var consumer = new KafkaShareConsumer<String, String>(settings);
         consumer.setAcknowledgementCommitCallback((offsets, failure) -> {
             if (failure != null) {

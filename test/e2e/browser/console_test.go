@@ -276,7 +276,7 @@ func inspectGroups(c *cluster, b *tab) {
 	b.press("g", "g")
 	b.shows("Coordinator", hostile)
 	b.screenshot("groups")
-	b.click("a[href='/group?id=billing']", "Lag in time")
+	b.click("a[href='/group?id=billing']", "Coordinator")
 	b.await("document.querySelector('#lag').dataset.points > 0")
 	b.screenshot("group")
 	b.click("a[href^='/group/reset']", "Enter a position")

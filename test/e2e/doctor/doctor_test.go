@@ -123,7 +123,7 @@ func TestConditionsOfOneNode(t *testing.T) {
 	member := c.connect(kgo.ConsumerGroup("it's late"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit())
 	c.must(member.PollFetches(t.Context()).Err())
 	c.finds("retention-risk", "it's late (Stable) is 1 record behind in orders-0")
-	c.repairs(fix{rule: "checkRetention", check: rules.RetentionRisk, command: "config set"})
+	c.repairs(fix{rule: "atRisk", check: rules.RetentionRisk, command: "config set"})
 	member.LeaveGroup()
 
 	c.sh("stele topic create payments")

@@ -120,6 +120,7 @@ func TestRoutineOperationsCauseNoNotification(t *testing.T) {
 		// settleTime is longer than a warning takes to be sent, so no operation ends a finding of the previous one in
 		// time.
 		const settleTime = 2 * time.Minute
+		startOccasionalConsumers(c)
 		began, earlierHeartbeats := time.Now(), c.Heartbeats(east)
 		operate := func(name string, operation func()) {
 			c.Logf("after %v: %s", time.Since(began).Round(time.Second), name)

@@ -226,7 +226,7 @@ func TestSecretsAreNotDisclosed(t *testing.T) {
 			if strings.HasSuffix(d.Name, ".url") {
 				value = "http://hush:hush@n9:80/hush"
 			}
-			if d.Name == config.NotifyMailURL.Name() {
+			if d.Name == config.ReceiverSetting("mail") {
 				value = "smtp://hush:hush@n9?from=hush@a&to=hush@b"
 			}
 			if d.Name == config.InitialScramCredentials.Name() {

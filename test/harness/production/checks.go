@@ -129,6 +129,35 @@ func (c *Cluster) AwaitMessage(status, check string) (text string) {
 	return text
 }
 
+// ExpectMessage waits until a site's webhook has been told of a problem, which must happen before the deadline. No other
+// message may open an incident of that check. It returns the notification's text.
+func (c *Cluster) ExpectMessage(site Site, check string, deadline time.Time) (text string) {
+	c.Helper()
+	c.AllowMessages(check)
+	text = c.AwaitMessage("opened", check)
+	c.Logf("%v before the deadline, this message had arrived:\n%s", time.Until(deadline).Round(time.Second), text)
+	if time.Now().After(deadline) {
+		c.Errorf("the message about %s is late", check)
+	}
+	c.Cleanup(func() {
+		var got []string
+		for _, m := range c.receiver.received() {
+			if m.Status == "opened" && m.Incident.Cause.Check == check {
+				got = append(got, m.site)
+			}
+		}
+		// The receivers of a team also get the messages that are for everybody.
+		isForEverybody := site.Dir == East.Dir
+		if isForEverybody {
+			got = slices.DeleteFunc(got, func(dir string) bool { return dir != site.Dir })
+		}
+		if !slices.Equal(got, []string{site.Dir}) {
+			c.Errorf("the receivers %q were told of %s, want one message to %s", got, check, site.Dir)
+		}
+	})
+	return text
+}
+
 func (c *Cluster) checkMessages() (problems []error) {
 	for _, m := range c.receiver.received() {
 		if check := m.Incident.Cause.Check; !slices.Contains(c.allowedMessages, check) {

@@ -73,7 +73,9 @@ func newCluster(t testing.TB, binary string, options Options) *Cluster {
 	c.Sh(c.deployCommands(East)[4])
 	c.Sh("stele profile create production --from production/admin.properties && stele profile use production")
 	c.addReceivers(East)
-	c.Follow("queues.md", "Configure the group")
+	if options.Binary != "" {
+		c.Follow("queues.md", "Configure the group") // release 0.1.0 stores no entries, so `stele apply` has not done this
+	}
 	if options.Standby {
 		c.deployStandby(options.Binary)
 	}
@@ -171,6 +173,13 @@ func (c *Cluster) Declare(more Declarations) {
 	appendLines(&c.declared.ACLs, more.ACLs)
 	c.WriteFile(East.Dir+"/cluster.yaml", c.declared.clusterFile(applications.DeclaredTopics()))
 	c.Sh("stele apply production/cluster.yaml")
+}
+
+// ChangeDeclarations replaces a text in the applications that [Cluster.Declare] has added, and applies the file.
+func (c *Cluster) ChangeDeclarations(old, replacement string) {
+	c.Helper()
+	c.declared.Applications = strings.Replace(c.declared.Applications, old, replacement, 1)
+	c.Declare(Declarations{})
 }
 
 func appendLines(text *string, lines string) {

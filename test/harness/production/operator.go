@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"syscall"
 	"time"
 
 	"github.com/stelelog/stele/test/harness"
@@ -50,6 +52,24 @@ func (c *Cluster) Try(script string) (string, error) {
 		err = fmt.Errorf("$ %s\n%s%w", strings.TrimSpace(script), withoutRepeats(string(out)), err)
 	}
 	return string(out), err
+}
+
+// Background starts a script that runs until stop is called, or until the test ends. Its output goes to the file NAME.log.
+func (c *Cluster) Background(name, script string) (stop func()) {
+	c.Helper()
+	shell := exec.Command("sh", "-c", "exec >>"+name+".log 2>&1\n"+script)
+	shell.Dir, shell.Env, shell.SysProcAttr = c.home, c.environment, &syscall.SysProcAttr{Setpgid: true}
+	c.must(shell.Start())
+	stop = sync.OnceFunc(func() {
+		_ = syscall.Kill(-shell.Process.Pid, syscall.SIGKILL) // the script may have ended
+		_ = shell.Wait()
+		if c.Failed() {
+			output, _ := os.ReadFile(c.Path(name + ".log"))
+			c.Logf("the end of %s.log:\n%s", name, output[max(0, len(output)-4000):])
+		}
+	})
+	c.Cleanup(stop)
+	return stop
 }
 
 // withoutRepeats shortens the output of a command that prints the same line again and again while it waits.

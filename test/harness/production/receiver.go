@@ -18,6 +18,8 @@ type message struct {
 	Incident struct{ Cause struct{ Check string } }
 	Title    string
 	Text     string
+
+	site string // the directory of the site whose webhook has got the message
 }
 
 // receiver is the webhook and the heartbeat service of all sites.
@@ -45,7 +47,7 @@ func startReceiver(c *Cluster) *receiver {
 		if err != nil {
 			return // the broker was killed, and the next one sends the message again
 		}
-		var m message
+		m := message{site: request.PathValue("site")}
 		if err := json.Unmarshal(body, &m); err != nil {
 			c.Errorf("the webhook got %q, want JSON: %v", body, err)
 		}

@@ -55,12 +55,15 @@ func (f *Files) Add(t *testing.T, line, situation, output string) {
 // goNotation matches what fmt prints for a struct, a map, a pointer, nil, or a wrong verb.
 var goNotation = regexp.MustCompile(`(^|\s)&?\{\w|map\[|0xc0|<nil>|%!`)
 
+// yamlMapping matches the beginning of an entry of cluster.yaml. fmt puts no space after the name of a field.
+var yamlMapping = regexp.MustCompile(`\{[a-z]\w*: `)
+
 // Compare fails the test unless the package has exactly these golden files.
 func (f *Files) Compare(t *testing.T) {
 	t.Helper()
 	for _, name := range slices.Sorted(maps.Keys(f.byCommand)) {
 		got := f.byCommand[name]
-		if found := goNotation.FindString(got); found != "" {
+		if found := goNotation.FindString(yamlMapping.ReplaceAllString(got, "")); found != "" {
 			t.Errorf("stele %s prints a value in Go's notation, at %q:\n%s", name, found, got)
 		}
 		CompareFile(t, Path(name), got)

@@ -3,6 +3,7 @@
 package cluster
 
 import (
+	"strings"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -43,8 +44,8 @@ func (s *stage) checkNotifications(in incident, began time.Time) {
 	for _, m := range s.notifications {
 		got = append(got, m.Incident.Cause.Check)
 		isInnocentConsumer := m.Incident.Cause.Check == rules.GroupStalled && !slices.Contains(in.want, rules.GroupStalled)
-		if isInnocentConsumer && m.Incident.Cause.Fix != "" {
-			s.t.Errorf("got the fix %q, want none for a consumer that a broker holds up", m.Incident.Cause.Fix)
+		if isInnocentConsumer && strings.Contains(m.Text(), "group skip") {
+			s.t.Errorf("got %q, want no skip for a consumer that a broker holds up", m.Text())
 		}
 	}
 	want := in.want
