@@ -198,7 +198,7 @@ func TestRunningBrokerIsNotUnregistered(t *testing.T) {
 	}
 }
 
-// An assigned partition without a commit is listed with no offset and no lag.
+// An assigned partition without a commit is listed with no offset, and its records count as lag.
 func TestAssignedWithoutCommit(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-uncommitted", "g-uncommitted")
@@ -216,7 +216,7 @@ func TestAssignedWithoutCommit(t *testing.T) {
 		t.Fatalf("%+v", view)
 	}
 	for p, o := range view[0].Offsets {
-		if o.Partition != int32(p) || o.CommittedOffset != -1 || o.CommittedEpoch != -1 || o.Lag != -1 ||
+		if o.Partition != int32(p) || o.CommittedOffset != -1 || o.CommittedEpoch != -1 || o.Lag != o.HighWatermark ||
 			o.HighWatermark != int64(3-3*p) || o.MemberID == "" {
 			t.Errorf("%+v", o)
 		}

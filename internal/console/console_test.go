@@ -148,7 +148,7 @@ func TestEveryPageRendersAndEscapesNames(t *testing.T) {
 		"/topics/orders": "Partition 2", "/topics/orders/consumers": hostile, "/topics/orders/config": "retention.ms",
 		"/topics/orders/messages": hostile, "/topics/orders/p/0": "lag 7", "/topics/orders/p/0/10": hostile,
 		"/topics/orders/p/0/0?format=hex": "72 65 63", "/groups": hostile, "/group" + id: "orders-0",
-		"/group/lag" + id + "&window=15m": ",7,", "/clients": "Bytes in", "/brokers/1": "Log directories",
+		"/group/lag" + id + "&window=15m": ",27,", "/clients": "Bytes in", "/brokers/1": "Log directories",
 		"/group/reset" + id + "&to=earliest": "reads 4 again",
 		"/events":                            "orders", "/transactions": "No transactions", "/reassignments": "No partition is being",
 		"/users": "No users", "/acls": "not enforced", "/quotas": "No quotas", "/create-topic": "Replication factor",

@@ -157,7 +157,7 @@ var layers = []layer{
 	{"diagnosis/watch", "chans vfs admin/* events metrics rules report notify", 0},
 	{"diagnosis/bundle", "vfs admin/* rules snapshot report events", 0},
 
-	{"console", "chans admin/* rules report reassign skip payload search redrive events security localhttp wire metadata acl", 0},
+	{"console", "chans admin/* rules report desired reassign skip payload search redrive events security localhttp wire metadata acl", 0},
 
 	{"node/advertise", "metadata", 0},
 	{"node/datadir", "chans vfs events record metadata authn diskspace log fsck quorum quorumrecovery group " +
@@ -203,7 +203,7 @@ var layers = []layer{
 
 // adminSubjects are the packages that "admin/*" allows.
 var adminSubjects = []string{
-	"admin", "admin/access", "admin/backup", "admin/brokers", "admin/clients", "admin/groups", "admin/history",
+	"admin", "admin/access", "admin/applications", "admin/backup", "admin/brokers", "admin/clients", "admin/groups", "admin/history",
 	"admin/mirror", "admin/records", "admin/topics", "admin/transactions",
 }
 

@@ -29,8 +29,8 @@ delay and its state. The delay is the time for which its oldest unread record ha
 
 With a name, show that application's groups, connected instances and permissions too.
 
-The exit status is 0 whatever state the applications are in; use stele doctor in a script. With
-ACLs it needs the permissions of doctor, which an application of the kind monitor has.`,
+The exit status is 0 whatever state the applications are in; a script should use stele doctor.
+With ACLs it needs the permissions of doctor, which an application of the kind monitor has.`,
 		Example:           "  stele status\n  stele status billing\n  stele status --output json",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
