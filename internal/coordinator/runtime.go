@@ -292,9 +292,9 @@ func (r *Runtime) Stats(ctx context.Context) (sum group.Stats, loaded int) {
 }
 
 // Reading returns which partitions a group should read; see group.Shard.Reading.
-func (r *Runtime) Reading(ctx context.Context, groupID string) (extension.GroupReading, error) {
+func (r *Runtime) Reading(ctx context.Context, groupID string, limit int) (extension.GroupReading, error) {
 	return readShardOf(ctx, r.host, groupID, func(s *group.Shard, now time.Time) extension.GroupReading {
-		return s.Reading(now, groupID)
+		return s.Reading(now, groupID, limit)
 	})
 }
 

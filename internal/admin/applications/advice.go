@@ -98,7 +98,7 @@ func GrantAdvice(a *extension.Application, denials []activity.Denial) string {
 	}
 	switch {
 	case len(lines) > 0:
-		return fmt.Sprintf("if %s should have this access, write %s in its entry in cluster.yaml, and run `stele apply`; if the "+
+		return fmt.Sprintf("if %s should have this access, write %s in its entry in cluster.yaml, run `stele apply`, and restart it; if the "+
 			"name differs for each instance, list its constant beginning and a *", a.Name, strings.Join(lines, " and "))
 	case isDeclared:
 		return fmt.Sprintf("the entry of %s allows this, but its ACLs were changed by hand; run `stele apply` again", a.Name)

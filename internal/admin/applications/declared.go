@@ -34,6 +34,8 @@ type Declared struct {
 	// Unread has, for each application with a maxDelay, the topics of its list `reads` that none of its groups reads. The Group
 	// of each entry is the name of the application.
 	Unread []groups.GroupLag
+	// LacksGroups is set if a coordinator has not listed all of its groups.
+	LacksGroups bool
 }
 
 // IsUnsupported reports whether an error shows that a broker does not know applications. It runs Apache Kafka or release 0.1.0.
@@ -76,22 +78,38 @@ func Query(ctx context.Context, d *admin.Direct) (declared Declared, missing err
 
 func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
-// List returns the applications, or none if they cannot be read.
-func List(ctx context.Context, client *kgo.Client) extension.Applications {
+// List returns the applications that a bootstrap server knows. It needs DESCRIBE on the cluster.
+func List(ctx context.Context, client *kgo.Client) (extension.Applications, error) {
 	ctx, cancel := context.WithTimeout(ctx, admin.QueryTimeout)
 	defer cancel()
-	declared, _ := call.Applications.Send(ctx, admin.ViaBootstrap(client), call.None{})
-	return declared.Applications
+	declared, err := call.Applications.Send(ctx, admin.ViaBootstrap(client), call.None{})
+	return declared.Applications, err
 }
 
-// MeasureUnread sets Unread. lags must have all groups of the cluster. missing is why some lags are unknown.
+// MeasureUnread sets Unread. lags has the groups of the cluster. missing is why some lags are unknown.
 func (d *Declared) MeasureUnread(ctx context.Context, direct *admin.Direct, lags []groups.GroupLag) (missing error) {
+	if d.LacksGroups {
+		return nil // the topics of the missing groups would seem to have no reader
+	}
+	type ofApplication struct {
+		name string
+		at   kafka.TopicPartition
+	}
 	isRead := map[[2]string]bool{} // by application and topic
+	readsAny := map[string]bool{}
+	// A job may read one topic after another, and then has offsets in a topic that its group does not subscribe to now. The
+	// temporary groups of an application whose instances have all stopped have such offsets too.
+	leftAt := map[ofApplication]int64{}
 	for i := range lags {
 		application := d.Applications.OfGroup(lags[i].Group)
+		if application == nil {
+			continue
+		}
 		for _, p := range lags[i].All() {
-			if application != nil && !p.Ignored {
-				isRead[[2]string{application.Name, p.Topic}] = true
+			if key := (ofApplication{application.Name, p.TopicPartition()}); p.Ignored {
+				leftAt[key] = max(leftAt[key], p.CommittedOffset)
+			} else {
+				isRead[[2]string{application.Name, p.Topic}], readsAny[application.Name] = true, true
 			}
 		}
 	}
@@ -100,22 +118,28 @@ func (d *Declared) MeasureUnread(ctx context.Context, direct *admin.Direct, lags
 		partitions[at.Topic]++
 	}
 	for _, a := range d.Applications {
-		if a.MaxDelayMs == 0 || a.TemporaryGroups {
+		if a.MaxDelayMs == 0 {
 			continue
 		}
 		unread := groups.GroupLag{Group: a.Name}
 		expectedMs := max(1, time.Since(time.UnixMilli(a.SinceMs)).Milliseconds())
-		for _, topic := range a.Reads {
-			// A prefix allows the application to read some topics, and does not promise that it reads all of them.
-			if strings.HasSuffix(topic, "*") || !a.CommitsIn(topic) || isRead[[2]string{a.Name, topic}] {
+		for _, topic := range slices.Sorted(maps.Keys(partitions)) {
+			// A prefix does not promise that the application reads all of its topics, but it must read at least one.
+			isPromised := slices.Contains(a.Reads, topic) ||
+				(!readsAny[a.Name] && extension.Selects(a.Reads, topic) && !strings.HasPrefix(topic, "_"))
+			if !isPromised || !a.CommitsIn(topic) || isRead[[2]string{a.Name, topic}] {
 				continue
 			}
 			for partition := range partitions[topic] {
 				at := kafka.TopicPartition{Topic: topic, Partition: partition}
+				if offset, hasCommit := leftAt[ofApplication{a.Name, at}]; hasCommit {
+					unread.Partitions = append(unread.Partitions, groups.PartitionLag{Topic: topic, Partition: partition, CommittedOffset: offset})
+					continue
+				}
 				unread.Uncommitted = append(unread.Uncommitted, groups.Unread(extension.UncommittedPartition{TopicPartition: at, ExpectedMs: expectedMs}))
 			}
 		}
-		if len(unread.Uncommitted) > 0 {
+		if len(unread.Partitions)+len(unread.Uncommitted) > 0 {
 			d.Unread = append(d.Unread, unread)
 		}
 	}

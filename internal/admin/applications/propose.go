@@ -24,7 +24,7 @@ import (
 
 // Propose returns entries for the clients that belong to no application, from what the brokers have recorded in the last three
 // hours. A user becomes one application. Without logins, each group becomes one, and so does each client ID that only writes.
-// Super users and Stele's own commands are left out. The entries have no expectations, which only their owners know.
+// Super users are left out. The entries have no expectations, which only their owners know.
 func Propose(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) (extension.Applications, error) {
 	recorded, err := clients.DescribeActivity(ctx, client, activity.Query{WindowMs: activity.History.Milliseconds()})
 	if err := errors.Join(err, errors.Join(recorded.Missing...)); err != nil {
@@ -107,7 +107,10 @@ func (p *proposal) ownerOf(group groups.Membership) string {
 			return user
 		}
 	}
-	// Nothing shows who runs a group that has no members now, but groups are commonly named after their user.
+	if allowed := p.usersAllowedIn(group.Group); len(allowed) == 1 {
+		return allowed[0]
+	}
+	// Nothing else shows who runs a group that has no members now, but groups are commonly named after their user.
 	beforeDot, _, _ := strings.Cut(group.Group, ".")
 	if slices.Contains(p.cluster.Users, beforeDot) {
 		return beforeDot
@@ -119,9 +122,21 @@ func (p *proposal) ownerOf(group groups.Membership) string {
 	return name
 }
 
+// usersAllowedIn returns the users that an ACL allows to read with a group.
+func (p *proposal) usersAllowedIn(group string) []string {
+	return slices.DeleteFunc(slices.Clone(p.cluster.Users), func(user string) bool {
+		return !slices.ContainsFunc(p.cluster.ACLs, func(a desired.ACL) bool {
+			allowsRead := !a.Deny && (a.Operation == security.Read || a.Operation == security.All)
+			return allowsRead && a.Principal == "User:"+user && a.Type == security.Group && extension.Selects([]string{a.Pattern.String()}, group)
+		})
+	})
+}
+
 func (p *proposal) addTraffic(row activity.Row) {
 	isSummed := row.Client == activity.OtherClients || row.Topic == activity.Other
-	if row.Topic == "" || isSummed || strings.HasPrefix(row.Software, activity.AdminSoftware) {
+	// With a login of its own, `stele produce` in a script is an application too.
+	isOperator := strings.HasPrefix(row.Software, activity.AdminSoftware) && row.Principal == security.Anonymous.String()
+	if row.Topic == "" || isSummed || isOperator {
 		return
 	}
 	address := clientAddress{row.ID, row.Host}

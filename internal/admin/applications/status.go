@@ -84,6 +84,9 @@ func (d *Declared) Statuses(around Surroundings) []Status {
 	for _, a := range d.Applications {
 		s := Status{Application: a, State: Fine, Problems: []string{}, Readers: append([]Reader{}, readers[a.Name]...)}
 		s.sumReaders()
+		if d.LacksGroups && a.MaxDelayMs > 0 {
+			s.Worsen(Unknown)
+		}
 		s.measureSilence(d, around)
 		if s.IsSilent() {
 			s.Worsen(Silent)

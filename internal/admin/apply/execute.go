@@ -184,7 +184,7 @@ func (x *Executor) alterSettings(ctx context.Context, changes []desired.Change, 
 // storeApplication stores or removes the entry of an application.
 func (x *Executor) storeApplication(ctx context.Context, changes []desired.Change, validateOnly bool) error {
 	application := changes[0].Application
-	application.SinceMs = time.Now().UnixMilli()
+	application.SinceMs = cmp.Or(application.SinceMs, time.Now().UnixMilli())
 	// After an interruption, the next run must still find that the entry is missing.
 	if application.Kind == extension.KindShare && !validateOnly {
 		if err := x.prepareShareGroups(ctx, application); err != nil {

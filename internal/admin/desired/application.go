@@ -115,6 +115,21 @@ func (p *parser) checkExpectations(a extension.Application, line int) {
 	case a.Commits != nil && a.Kind == extension.KindShare:
 		p.problems.Add(line, "a share group always keeps track of its records; remove commits from application %s", a.Name)
 	}
+	for _, topic := range a.Commits {
+		if !a.MayRead(topic) {
+			p.problems.Add(line, "application %s does not read %s; add it to `reads`, or remove it from `commits`", a.Name, topic)
+		}
+	}
+	for _, other := range p.file.Users {
+		isWatched := a.MaxDelayMs > 0 || other.Application.MaxDelayMs > 0
+		shared := slices.DeleteFunc(without(a.Groups, []string{wildcard}), func(group string) bool {
+			return !slices.Contains(other.Application.Groups, group)
+		})
+		if isWatched && len(shared) > 0 {
+			p.problems.Add(line, "applications %s and %s both list the group %s, so it is unclear whose maxDelay applies; give "+
+				"each its own groups", other.Name, a.Name, shared[0])
+		}
+	}
 	if a.MaxSilenceMs > 0 && len(a.Writes)+len(a.Owns) == 0 {
 		p.problems.Add(line, "application %s writes no topic; add `writes`, or remove maxSilence", a.Name)
 	}
@@ -151,7 +166,7 @@ func (p *parser) millis(node *yaml.Node, what string) int64 {
 	}
 	period, err := humanize.ParseDuration(text)
 	if err != nil || period < time.Second {
-		p.problems.Add(node.Line, "%s must be a period of at least a second, such as 90s, 5m, 26h or 7d, not %q", what, text)
+		p.problems.Add(node.Line, "%s must be a number with a unit, such as 90s, 5m, 26h or 7d, and at least 1s; got %q", what, text)
 		return 0
 	}
 	return period.Milliseconds()
@@ -176,6 +191,9 @@ func (p *parser) commits(node *yaml.Node) []string {
 		return nil
 	case node.Kind == yaml.SequenceNode:
 		return append([]string{}, p.patterns(node, "commits", security.Topic)...)
+	case node.Tag != "!!bool":
+		p.problems.Add(node.Line, "commits must be true, false, or a list of topics such as [orders]")
+		return nil
 	case p.boolean(node, "commits"):
 		return nil
 	}
@@ -278,8 +296,18 @@ func (c *comparison) compareApplication(user User) {
 		}
 		change.Action = Update
 		change.Detail += " (was " + EntryText(*stored) + ")"
+		// Otherwise a change of `notify` would end an incident, although the application is still silent.
+		if !expectsMore(wanted, *stored) {
+			change.Application.SinceMs = stored.SinceMs
+		}
 	}
 	c.add(change)
+}
+
+// expectsMore reports whether a changed entry expects something that the application has had no time to do yet.
+func expectsMore(wanted, stored extension.Application) bool {
+	hasNewLimit := (wanted.MaxDelayMs > 0 && stored.MaxDelayMs == 0) || (wanted.MaxSilenceMs > 0 && stored.MaxSilenceMs == 0)
+	return hasNewLimit || len(without(wanted.Reads, stored.Reads)) > 0
 }
 
 // warnOfExpectations finds the expectations that are valid, but would not warn the intended people in time.

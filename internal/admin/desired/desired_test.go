@@ -259,3 +259,21 @@ func TestWhatStelesCommandsKeepInAClusterIsNoDrift(t *testing.T) {
 		t.Errorf("want an export without the topic %s, got\n%s", journal, exported)
 	}
 }
+
+func TestAnExpectationThatCouldHaveNoEffectIsRejected(t *testing.T) {
+	for entries, want := range map[string]string{
+		"a: {writes: [t], maxDelay: 5m}":                              "reads no topic",
+		"a: {reads: [t], maxSilence: 5m}":                             "writes no topic",
+		"a: {reads: [t], maxDelay: 5}":                                "a number with a unit",
+		"a: {reads: [t], maxDelay: 5m, commits: false}":               "remove either maxDelay or commits",
+		"a: {reads: [t], commits: [u]}":                               "does not read u",
+		"a: {reads: [t], commits: t}":                                 "or a list of topics",
+		"a: {reads: [t], groups: ['*'], maxDelay: 5m}":                "list their names",
+		"a: {reads: [t]}, b: {reads: [t], groups: [a], maxDelay: 5m}": "both list the group a",
+		"a: {kind: flink}":                                            "there is no kind",
+	} {
+		if _, err := Parse([]byte("applications: {" + entries + "}")); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got the error %v, want %q", entries, err, want)
+		}
+	}
+}

@@ -139,14 +139,8 @@ func Lags(
 	probing, stop := context.WithTimeout(ctx, timeout/2)
 	defer stop()
 	d.Probe(probing)
-	lags, missing = QueryLags(ctx, d, groups...)
-	return lags, missing, nil
-}
-
-// QueryLags is like Lags, on connections that the caller has probed.
-func QueryLags(ctx context.Context, d *admin.Direct, groups ...string) (lags []GroupLag, missing error) {
-	lags, missing = committedOffsets(ctx, d, groups)
-	return lags, errors.Join(missing, MeasureLags(ctx, d, lags))
+	lags, missing = CommittedOffsets(ctx, d, groups)
+	return lags, errors.Join(missing, MeasureLags(ctx, d, lags)), nil
 }
 
 // MeasureLags fills in the lags of groups whose partitions have only their positions. It sends one request to each leader.
@@ -165,13 +159,9 @@ func MeasureLags(ctx context.Context, d *admin.Direct, lags []GroupLag) (missing
 	// A failure leaves lags unknown, which is reported below.
 	_, _ = admin.FanOut(d, func(id int32, conn *kgo.Broker) (none struct{}, err error) {
 		if q := queries[id]; q != nil {
-			resp, err := q.Request().RequestWith(ctx, conn)
-			if err != nil {
-				return none, err
-			}
-			q.Read(resp)
+			err = q.Run(func(req *kmsg.ListOffsetsRequest) (kmsg.Response, error) { return conn.Request(ctx, req) })
 		}
-		return none, nil
+		return none, err
 	})
 	queryOf := func(at kafka.TopicPartition) *extension.LagQuery { return queries[d.Leader(at)] }
 	listOffsets := func(timestamps map[kafka.TopicPartition]int64) map[kafka.TopicPartition]int64 {
@@ -328,8 +318,8 @@ func (m *Membership) Positions(
 	return g, nil
 }
 
-// committedOffsets returns the groups with their offsets in existing partitions.
-func committedOffsets(ctx context.Context, d *admin.Direct, only []string) (lags []GroupLag, missing error) {
+// CommittedOffsets returns the groups in only, or all, with their positions in existing partitions. It needs probed connections.
+func CommittedOffsets(ctx context.Context, d *admin.Direct, only []string) (lags []GroupLag, missing error) {
 	names, wanted := map[[16]byte]string{}, map[string]bool{}
 	for _, t := range d.Topics {
 		names[t.TopicID] = *t.Topic

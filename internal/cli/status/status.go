@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin/applications"
@@ -36,6 +37,11 @@ With ACLs it needs the permissions of doctor, which an application of the kind m
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
+				// Without this permission, doctor's report has no applications, as if none were declared.
+				if _, err := applications.List(ctx, client); errors.Is(err, kerr.ClusterAuthorizationFailed) {
+					return errors.New("this login may not list the applications; use an administrator's login, or declare an " +
+						"application with `kind: monitor` and use its client file")
+				}
 				diagnosis, err := report.Check(ctx, client, rules.Options{Patient: true})
 				if err != nil {
 					return err

@@ -19,8 +19,9 @@ import (
 // Reading returns how the partitions that a consumer group should read differ from those with committed offsets.
 //
 // A group with members should read all partitions of the topics that its members subscribe to. A group without members should
-// read all partitions of the topics in which it has offsets, unless its application no longer declares them.
-func (s *Shard) Reading(now time.Time, group string) (reading extension.GroupReading) {
+// read all partitions of the topics in which it has offsets, unless its application no longer declares them. The result has
+// at most limit partitions without a commit.
+func (s *Shard) Reading(now time.Time, group string, limit int) (reading extension.GroupReading) {
 	firstCommits := s.firstCommitsByTopic(group)
 	subscribed := s.subscriptionsOf(group)
 	application := s.image.Applications().OfGroup(group)
@@ -47,14 +48,12 @@ func (s *Shard) Reading(now time.Time, group string) (reading extension.GroupRea
 		if !hasCommits && application != nil {
 			expectedSince = application.SinceMs
 		}
-		for _, tp := range s.partitionsWithoutOffset(group, topic) {
+		for _, tp := range s.partitionsWithoutOffset(group, topic, limit-len(reading.Uncommitted)) {
 			p := extension.UncommittedPartition{TopicPartition: tp}
 			if expectedSince > 0 {
 				p.ExpectedMs = max(1, now.UnixMilli()-expectedSince)
 			}
-			if len(reading.Uncommitted) < extension.MaxUncommitted {
-				reading.Uncommitted = append(reading.Uncommitted, p)
-			}
+			reading.Uncommitted = append(reading.Uncommitted, p)
 		}
 	}
 	s.setReaders(group, reading.Uncommitted)
@@ -74,12 +73,12 @@ func (s *Shard) firstCommitsByTopic(group string) map[string]int64 {
 	return firstCommits
 }
 
-func (s *Shard) partitionsWithoutOffset(group, name string) (partitions []kafka.TopicPartition) {
+func (s *Shard) partitionsWithoutOffset(group, name string, limit int) (partitions []kafka.TopicPartition) {
 	topic, exists := s.image.Topic(name)
 	if !exists {
 		return nil
 	}
-	for p := range int32(topic.NumPartitions()) {
+	for p := int32(0); int(p) < topic.NumPartitions() && len(partitions) < limit; p++ {
 		tp := kafka.TopicPartition{Topic: name, Partition: p}
 		// Some clients commit -1 for a partition in which they have read nothing.
 		if entry, isStored := s.replicated.offset(group, tp); !isStored || entry.Offset < 0 {
@@ -183,7 +182,8 @@ func (s *Shard) Positions(now time.Time, limit int) (positions []Position, omitt
 		sortedKeys(s.replicated.consumers), sortedKeys(s.replicated.streams))
 	slices.Sort(ids)
 	for _, id := range slices.Compact(ids) {
-		ofGroup := s.positionsOf(now, id)
+		// Once the result is full, the remaining groups cost only a pass over their committed offsets.
+		ofGroup := s.positionsOf(now, id, min(limit-len(positions)-omitted, extension.MaxUncommitted))
 		if len(positions)+len(ofGroup) > limit {
 			omitted += len(ofGroup)
 			continue
@@ -193,8 +193,8 @@ func (s *Shard) Positions(now time.Time, limit int) (positions []Position, omitt
 	return positions, omitted
 }
 
-func (s *Shard) positionsOf(now time.Time, group string) (positions []Position) {
-	reading := s.Reading(now, group)
+func (s *Shard) positionsOf(now time.Time, group string, maxUncommitted int) (positions []Position) {
+	reading := s.Reading(now, group, maxUncommitted)
 	for _, p := range reading.Uncommitted {
 		positions = append(positions, Position{group, p.TopicPartition, p.Position()})
 	}

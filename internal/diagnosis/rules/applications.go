@@ -16,9 +16,6 @@ import (
 
 func (s *Snapshot) surroundings() applications.Surroundings {
 	around := applications.Surroundings{Now: s.Now, Groups: s.Groups, Writable: map[string]bool{}}
-	if len(s.Declared.Applications) == 0 {
-		return around
-	}
 	for topic := range s.PartitionCounts() {
 		around.Writable[topic] = !s.isMirror(topic)
 	}
@@ -30,6 +27,9 @@ func (s *Snapshot) surroundings() applications.Surroundings {
 
 // SilentSince returns the next value of extension.LatestCheck.SilentSince, given the diagnosis of this snapshot.
 func (s *Snapshot) SilentSince(r Report) map[string]int64 {
+	if s.Watch == nil {
+		return nil // the earlier value could not be read, and must not be replaced
+	}
 	return s.Declared.SilentSince(r.Applications, s.surroundings())
 }
 
@@ -65,9 +65,12 @@ func (s *Snapshot) delayed(f Finding, a *applications.Status) Finding {
 		if r.Delay.OrZero() <= a.MaxDelay() {
 			break
 		}
-		reader := "none of its groups has committed an offset"
+		reader := "none of its groups reads that topic"
 		if r.Group != "" {
-			reader, f.Groups = fmt.Sprintf("group %s is %s", r.Group, r.State), distinct(f.Groups, []string{r.Group})
+			reader, f.Groups = fmt.Sprintf("group %s has members", r.Group), distinct(f.Groups, []string{r.Group})
+		}
+		if r.State == "Empty" {
+			reader = fmt.Sprintf("group %s has no members", r.Group)
 		}
 		f.Partitions = append(f.Partitions, r.Slowest.TopicPartition())
 		f.Evidence = append(f.Evidence, fmt.Sprintf("%s waiting in %s, the first for %s in %s; %s", count(int(r.Lag), "record", "is", "are"),
@@ -77,12 +80,16 @@ func (s *Snapshot) delayed(f Finding, a *applications.Status) Finding {
 	causes := slices.DeleteFunc(s.groupProblems()[first.Group], func(p Finding) bool { return !slices.Contains(groupGuesses, p.Check) })
 	switch {
 	case first.Group == "":
-		f.Advice = fmt.Sprintf("start the application, or read its log; if it reads %s without committing, list the topics in "+
-			"which it does commit as `commits:` in its entry; if it no longer reads that topic, take it out of `reads`", first.Topic)
+		f.Advice = fmt.Sprintf("start the application, or read its log; if it no longer reads %s, change or remove its entry, and run "+
+			"`stele apply --prune`; if it reads that topic without committing, see %show-to/apply/#say-what-you-expect", first.Topic, DocsURL)
 		f.Fix = "stele status " + a.Name
 	case len(causes) > 0:
 		f.Evidence = slices.Concat(Summaries(causes), f.Evidence)
 		f.Advice, f.CrashLoop = causes[0].Advice, causes[0].CrashLoop
+	case first.Slowest.CommittedOffset < 0:
+		f.Advice = fmt.Sprintf("the group has never committed in %s: start the application, or read its log; if it has skipped "+
+			"those records on purpose, stop it and run `stele group reset-offsets %s --topic %s:%d --to latest`",
+			first.Slowest.TopicPartition(), operand(first.Group), first.Topic, first.Slowest.Partition)
 	case first.State == "Empty":
 		f.Advice = fmt.Sprintf("no consumer of group %s is running: start the application, or read its log to see why it has "+
 			"stopped; if it no longer uses that group, run `stele group delete %s`", first.Group, operand(first.Group))

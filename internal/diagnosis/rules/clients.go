@@ -230,7 +230,7 @@ func (s *Snapshot) explainFailedLogin(f *Finding, all []*Symptom) {
 	f.Advice = fmt.Sprintf("if that host runs %s, give it the current files from clients/%[1]s beside cluster.yaml, and restart "+
 		"it; otherwise somebody is guessing the password", a.Name)
 	// Anyone can try the name of an application, and must not be able to wake an operator that way.
-	if !a.Critical && !slices.ContainsFunc(all, func(y *Symptom) bool { return s.isEstablished(y.Principal, y.Host) }) {
+	if !slices.ContainsFunc(all, func(y *Symptom) bool { return s.isEstablished(y.Principal, y.Host) }) {
 		f.Severity = Warning
 	}
 }

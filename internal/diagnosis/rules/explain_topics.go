@@ -103,12 +103,10 @@ func (o *observer) observeWrites() {
 	var quietFor []time.Duration
 	for _, topic := range o.topics() {
 		var ofPartitions []time.Duration
-		hasWaiting := false // unlike the lag, it ignores transaction markers
+		hasWaiting := false
 		for _, i := range o.byTopic[topic] {
-			p := &o.facts.Positions[i]
-			ofPartitions = append(ofPartitions, p.unwrittenFor())
-			// The leader names no waiting record if it cannot read it, as in a damaged segment.
-			hasWaiting = hasWaiting || (p.Offset >= 0 && p.Waiting.Offset >= 0) || o.Partitions[i].Lag >= minBacklog
+			ofPartitions = append(ofPartitions, o.facts.Positions[i].unwrittenFor())
+			hasWaiting = hasWaiting || o.Partitions[i].Lag > 0
 		}
 		if shortest := slices.Min(ofPartitions); shortest >= minQuietTime && !hasWaiting {
 			quiet, quietFor = append(quiet, topic), append(quietFor, shortest)

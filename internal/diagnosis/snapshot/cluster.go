@@ -131,17 +131,15 @@ func Collect(ctx context.Context, client *kgo.Client, o rules.Options) (*rules.S
 		c.start(&all, func() { c.readTransactions(ctx) })
 		// These serve notes and risks, so a client without DESCRIBE_CONFIGS on the cluster can still check its health.
 		c.start(&all, func() { c.BrokerSettings, _ = brokers.QuerySettings(ctx, d) })
-		c.Groups, err = groups.QueryLags(ctx, d)
-		c.skip("consumer groups", err)
+		c.Groups, err = groups.CommittedOffsets(ctx, d, nil)
+		c.skip("consumer groups", errors.Join(err, groups.MeasureLags(ctx, d, c.Groups)))
 		if d.OmittedGroups.Load() {
 			c.skip(rules.OmittedGroups, errors.New("all group IDs together need too much memory; "+
 				"delete unused groups, or raise group.coordinator.max.bytes if the brokers have the memory"))
 		}
 		declared.Wait()
-		// If a coordinator has not listed its groups, their topics would seem to have no reader.
-		if err == nil && !d.OmittedGroups.Load() {
-			c.start(&all, func() { c.skip("applications", c.Declared.MeasureUnread(ctx, d, c.Groups)) })
-		}
+		c.Declared.LacksGroups = err != nil || d.OmittedGroups.Load()
+		c.start(&all, func() { c.skip("applications", c.Declared.MeasureUnread(ctx, d, c.Groups)) })
 		c.start(&all, func() { c.readGroupHealth(ctx) })
 	}
 	configs.Wait()

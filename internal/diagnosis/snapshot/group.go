@@ -77,7 +77,7 @@ func (c *GroupCollector) collectOnce(ctx context.Context) (*rules.GroupSnapshot,
 	defer cancel()
 	fresh, gaps := c.reader.NextAvailable(ctx)
 	c.events = append(c.events[max(0, len(c.events)-maxRetainedEvents):], fresh...)
-	declared := applications.List(ctx, c.client)
+	declared, _ := applications.List(ctx, c.client) // they only improve the advice
 	x, err := c.queryState(ctx, declared)
 	if err != nil && !errors.Is(err, admin.ErrNoSuchGroup) {
 		return nil, err

@@ -50,7 +50,7 @@ type Application struct {
 	// Commits has the topics in which the application commits offsets. nil means all of them, and an empty list none.
 	Commits []string `json:"commits,omitzero"`
 
-	// SinceMs is when the entry was last changed, in Unix ms. Nothing is expected of the application before that time.
+	// SinceMs is when the entry last got a limit or a topic to read, in Unix ms. Nothing is expected before that time.
 	SinceMs int64 `json:"sinceMs,omitempty"`
 }
 

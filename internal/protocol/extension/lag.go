@@ -109,15 +109,39 @@ func (q *LagQuery) Add(tp kafka.TopicPartition, position LagPosition) {
 	p.positions = append(p.positions, position)
 }
 
-// Request returns the request for all added positions.
+// hasOmitted reports whether a leader has responded for only some of the positions. Apache Kafka responds for none.
+func (p *lagPartition) hasOmitted() bool {
+	return p.end >= 0 && p.times.LogStart >= 0 && len(p.times.Timestamps) < len(p.positions)
+}
+
+// Run calls Request, send and Read. A leader limits its work for one request, so Run asks again for the omitted positions.
+func (q *LagQuery) Run(send func(*kmsg.ListOffsetsRequest) (kmsg.Response, error)) error {
+	const maxRequests = 10
+	for range maxRequests {
+		resp, err := send(q.Request())
+		if err != nil {
+			return err
+		}
+		q.Read(resp.(*kmsg.ListOffsetsResponse))
+		if !slices.ContainsFunc(slices.Collect(maps.Values(q.partitions)), (*lagPartition).hasOmitted) {
+			break
+		}
+	}
+	return nil
+}
+
+// Request returns the request for the added positions that have no result yet.
 func (q *LagQuery) Request() *kmsg.ListOffsetsRequest {
 	byTopic := map[string][]kmsg.ListOffsetsRequestTopicPartition{}
 	for tp, p := range q.partitions {
+		if p.end >= 0 && !p.hasOmitted() {
+			continue
+		}
 		slices.SortFunc(p.positions, LagPosition.compare)
 		p.positions = slices.CompactFunc(p.positions, func(a, b LagPosition) bool { return a.compare(b) == 0 })
 		requested := kmsg.NewListOffsetsRequestTopicPartition()
 		requested.Partition, requested.Timestamp = tp.Partition, -1 // latest
-		SetLagPositions(&requested, p.positions)
+		SetLagPositions(&requested, p.positions[len(p.times.Timestamps):])
 		byTopic[tp.Topic] = append(byTopic[tp.Topic], requested)
 	}
 	req := kmsg.NewPtrListOffsetsRequest()
@@ -133,9 +157,14 @@ func (q *LagQuery) Read(resp *kmsg.ListOffsetsResponse) {
 		for i := range t.Partitions {
 			result := &t.Partitions[i]
 			p := q.partitions[kafka.TopicPartition{Topic: t.Topic, Partition: result.Partition}]
-			if p != nil && result.ErrorCode == 0 {
-				p.end = result.Offset
-				p.times, _ = OffsetTimesOf(result)
+			if p == nil || result.ErrorCode != 0 {
+				continue
+			}
+			times, _ := OffsetTimesOf(result)
+			if p.end < 0 {
+				p.end, p.times = result.Offset, times
+			} else {
+				p.times.Timestamps, p.times.Next = append(p.times.Timestamps, times.Timestamps...), append(p.times.Next, times.Next...)
 			}
 		}
 	}
@@ -152,6 +181,8 @@ func (q *LagQuery) Lag(tp kafka.TopicPartition, position LagPosition, now time.T
 	i, _ := slices.BinarySearchFunc(p.positions, position, LagPosition.compare)
 	next, timestamp := max(position.Offset, p.times.LogStart, 0), p.times.timestamp(i)
 	switch {
+	case p.hasOmitted() && i >= len(p.times.Timestamps) && next < p.end:
+		return lag // a lag without a delay would look like that of an application that is on time
 	case i < len(p.times.Next):
 		next, lag.Delay = p.times.Next[i].Offset, saturate.Millis(p.times.Next[i].WaitedMs)
 	case timestamp == TimeNoRecord && next >= p.times.LocalStart:

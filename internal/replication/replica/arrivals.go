@@ -115,6 +115,16 @@ func (m *Manager) sampleArrivals() {
 	}
 }
 
+// sampleEmptyLog takes the first sample of a new partition at once. Otherwise the records of its first seconds would be older
+// than all samples, and their timestamps would be believed. The replica must be in sync.
+func (p *Partition) sampleEmptyLog(now time.Time) {
+	v := p.log().View()
+	defer v.Release()
+	if v.EndOffset == 0 && !kafka.OwnedByCluster(p.topic) {
+		p.m.arrivals.add(p.topicIDPartition(), extension.EndSample{TimeMs: now.UnixMilli()}, 0)
+	}
+}
+
 // Arrivals returns the samples of the partitions that this broker has, sorted, and forgets those of other partitions.
 func (m *Manager) Arrivals() (all []extension.PartitionArrivals) {
 	isHosted := map[kafka.TopicIDPartition]bool{}

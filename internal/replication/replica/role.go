@@ -27,6 +27,7 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 	if slices.Contains(state.ISR, m.o.BrokerID) {
 		// The replica counts as complete again, so what it lost in a crash no longer matters for an election.
 		p.checkpointedHW.Store(partitionstate.NoOffset)
+		p.sampleEmptyLog(now)
 	}
 	if remote := p.remote.Load(); remote != nil && state.Recovering && state.Leader == m.o.BrokerID {
 		remote.NoteUncleanElection()

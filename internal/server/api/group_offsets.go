@@ -157,6 +157,7 @@ func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest
 	unconfirmed := a.Groups.Confirm(r.Context(), groups)
 	r.StartClock()
 	if req.Version >= 8 {
+		uncommittedAllowance := maxUncommittedPerRequest
 		for i := range req.Groups {
 			requested := &req.Groups[i]
 			fetched := a.fetchGroup(r, req, requested.Group, unconfirmed[i], &group.Fetcher{
@@ -168,7 +169,7 @@ func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest
 				a.addGroupProgress(r, &out)
 			}
 			if out.ErrorCode == 0 && extension.TagGroupReading.Get(&requested.UnknownTags) != nil {
-				a.addGroupReading(r, &out)
+				a.addGroupReading(r, &out, &uncommittedAllowance)
 			}
 			if !r.Reserve(&out) {
 				return resp

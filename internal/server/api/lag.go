@@ -17,10 +17,15 @@ import (
 
 // This file serves the two halves of the measure of lag; see extension.LagQuery.
 
+// maxUncommittedPerRequest limits the partitions without a commit in one OffsetFetch response. One offset in a topic of 1,000
+// partitions adds 999 of them, so a client could otherwise make the coordinator list millions.
+const maxUncommittedPerRequest = 100_000
+
 // addGroupReading serves extension.TagGroupReading for a group that the client may describe. It omits the topics that the
-// client may not describe.
-func (a *brokerAPI) addGroupReading(r *network.Request, out *kmsg.OffsetFetchResponseGroup) {
-	reading, err := a.Groups.Reading(r.Context(), out.Group)
+// client may not describe. It subtracts the partitions without a commit from allowance.
+func (a *brokerAPI) addGroupReading(r *network.Request, out *kmsg.OffsetFetchResponseGroup, allowance *int) {
+	reading, err := a.Groups.Reading(r.Context(), out.Group, min(*allowance, extension.MaxUncommitted))
+	*allowance -= len(reading.Uncommitted)
 	if err != nil {
 		out.ErrorCode = errorCode(err)
 		return
@@ -69,14 +74,16 @@ func measuresLag(r *network.Request, topic *kmsg.ListOffsetsRequestTopic) bool {
 	return ok && permitsCluster(r, security.ClusterAction)
 }
 
-// maxFirstFetches bounds the memory of firstFetches, to about 4 MB.
-const maxFirstFetches = 100_000
-
 // firstFetches remembers the lowest offset that each consumer has fetched from each partition. Until a consumer commits,
 // nothing else shows whether it has begun at the start of the log, or at the end as with auto.offset.reset=latest. It is
-// safe for concurrent use, and the zero value is ready.
-type firstFetches struct {
-	mu sync.RWMutex // a leaf
+// safe for concurrent use, and the zero value is ready. Every fetch uses it, so it has many locks.
+type firstFetches [64]firstFetchShard
+
+// maxFirstFetchesPerShard bounds firstFetches to 128,000 entries, or about 5 MB.
+const maxFirstFetchesPerShard = 2000
+
+type firstFetchShard struct {
+	mu sync.Mutex // a leaf
 	// A full table becomes the older one, so that only the consumers that have stopped fetching are forgotten. A key is a
 	// hash, which does not keep the name of a deleted topic alive.
 	current, older map[uint64]int64
@@ -84,44 +91,38 @@ type firstFetches struct {
 
 var firstFetchSeed = maphash.MakeSeed()
 
-func firstFetchKey(reader int64, tp kafka.TopicPartition) uint64 {
-	return maphash.String(firstFetchSeed, tp.Topic) ^ maphash.Comparable(firstFetchSeed, [2]int64{reader, int64(tp.Partition)})
+// lock returns the locked shard of a consumer's partition. reader is an extension.ReaderID.
+func (f *firstFetches) lock(reader int64, tp kafka.TopicPartition) (shard *firstFetchShard, key uint64) {
+	key = maphash.String(firstFetchSeed, tp.Topic) ^ maphash.Comparable(firstFetchSeed, [2]int64{reader, int64(tp.Partition)})
+	shard = &f[key%uint64(len(f))]
+	shard.mu.Lock()
+	return shard, key
 }
 
-// note records a successful fetch. reader is an extension.ReaderID.
+// note records a successful fetch.
 func (f *firstFetches) note(reader int64, tp kafka.TopicPartition, offset int64) {
-	key := firstFetchKey(reader, tp)
-	f.mu.RLock()
-	lowest, isKnown := f.current[key]
-	f.mu.RUnlock()
-	if isKnown && lowest <= offset {
+	shard, key := f.lock(reader, tp)
+	defer shard.mu.Unlock()
+	if lowest, isKnown := shard.current[key]; isKnown && lowest <= offset {
 		return
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if lowest, isKnown := f.lookup(key); isKnown {
+	if lowest, isKnown := shard.older[key]; isKnown {
 		offset = min(offset, lowest)
 	}
-	if f.current == nil || len(f.current) >= maxFirstFetches/2 {
-		f.current, f.older = map[uint64]int64{}, f.current
+	if shard.current == nil || len(shard.current) >= maxFirstFetchesPerShard/2 {
+		shard.current, shard.older = map[uint64]int64{}, shard.current
 	}
-	f.current[key] = offset
+	shard.current[key] = offset
 }
 
 // of returns the lowest offset that a consumer has fetched, or -1 if that is unknown.
 func (f *firstFetches) of(reader int64, tp kafka.TopicPartition) int64 {
-	f.mu.RLock()
-	defer f.mu.RUnlock()
-	if offset, isKnown := f.lookup(firstFetchKey(reader, tp)); isKnown {
-		return offset
+	shard, key := f.lock(reader, tp)
+	defer shard.mu.Unlock()
+	for _, table := range []map[uint64]int64{shard.current, shard.older} {
+		if offset, isKnown := table[key]; isKnown {
+			return offset
+		}
 	}
 	return -1
-}
-
-// lookup needs f.mu.
-func (f *firstFetches) lookup(key uint64) (offset int64, isKnown bool) {
-	if offset, isKnown = f.current[key]; !isKnown {
-		offset, isKnown = f.older[key]
-	}
-	return offset, isKnown
 }

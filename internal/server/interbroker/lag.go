@@ -108,9 +108,8 @@ func (m *LagMonitor) measure(ctx context.Context) Lags {
 	var all sync.WaitGroup
 	for leader, q := range queries {
 		all.Go(func() {
-			if resp, err := m.leaders.Do(ctx, leader, q.Request(), 0); err == nil {
-				q.Read(resp.(*kmsg.ListOffsetsResponse))
-			}
+			// A failure leaves lags unknown, which sumLags counts.
+			_ = q.Run(func(req *kmsg.ListOffsetsRequest) (kmsg.Response, error) { return m.leaders.Do(ctx, leader, req, 0) })
 		})
 	}
 	all.Wait()

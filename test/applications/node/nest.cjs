@@ -1,6 +1,6 @@
 // A NestJS microservice that prints the records of the topic events. NestJS appends "-server" to the name of its group.
 //
-// Usage: nest.cjs BROKER CLIENT_DIRECTORY. It exits if it cannot start.
+// Usage: nest.cjs BROKER CLIENT_DIRECTORY.
 
 require('reflect-metadata')
 const fs = require('node:fs')

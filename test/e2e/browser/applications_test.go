@@ -51,7 +51,7 @@ func TestTheFirstPageLeadsToADelayedApplication(t *testing.T) {
 	b.open("/", "production", "application billing has left records of orders unread", "delayed", "max 26h")
 	b.await("document.querySelectorAll('#applications tbody tr').length == 4")
 	b.screenshot("applications")
-	b.click("#applications a[href='/applications/billing']", "Connected instances", "no consumer of group billing is running")
+	b.click("#applications a[href='/applications/billing']", "Connected instances", "never committed in orders-2")
 	b.screenshot("application")
 	b.resize(390, 800)
 	b.fitsWindow()

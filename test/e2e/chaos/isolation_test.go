@@ -22,6 +22,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/call"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // TestClientIsolation sends the most amplifying, the slowest and the longest-waiting requests of every advertised API
@@ -74,6 +77,14 @@ func TestClientIsolation(t *testing.T) {
 		n.Pause()
 		n.mustRun()
 	}
+	// A sole survivor sends its clients away, unless an operator says that the other nodes are down.
+	harness.Eventually(t, time.Minute, 200*time.Millisecond, func() error {
+		resp, err := c.requestOnce(administrator, c.broker, call.ServeAlone.Request(call.None{}), victimTimeout)
+		if err == nil {
+			_, err = call.ServeAlone.Result(resp)
+		}
+		return err
+	})
 	c.beside(t, "longest waits", func(t *testing.T) {
 		c.holdOpen(t, c.broker, slices.Repeat(c.framesOfEveryAPI(4000, 200), 2*scale), 0)
 	}, repeating(append(reads, produce(1))...))

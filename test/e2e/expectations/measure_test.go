@@ -20,10 +20,13 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/apply"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/admin/desired"
 	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/tier"
 )
 
 // measure is the lag of a group in records, and its delay in whole minutes.
@@ -227,6 +230,55 @@ func TestEntriesAreProposedForTheRunningClients(t *testing.T) {
 		}
 		if want := "billing-eu: {reads: [orders], groups: [billing/eu]}; shop: {writes: [orders]}"; strings.Join(got, "; ") != want {
 			t.Errorf("got the entries %q, want %s", got, want)
+		}
+	})
+}
+
+func TestEntriesComeBackWithARestore(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		ctx := t.Context()
+		c.declare("billing: {reads: [orders], maxDelay: 5m, notify: payments}")
+		before := c.export(ctx, false)
+		_, err := backup.CreateRestorePoint(ctx, c.Client, "declared", nil)
+		c.Must(err)
+		c.LoseAllDisks()
+
+		bucket := tier.Bucket{Store: tier.NewDirectory(c.Bucket, "/"), ClusterID: c.Node(1).ClusterID()}
+		planned, err := restore.Plan(ctx, c.Client, bucket, restore.Options{Point: "declared", Progress: func(string, int, int) {}})
+		c.Must(err)
+		c.Must(planned.Run(ctx))
+		if after := c.export(ctx, false); after != before {
+			t.Errorf("the restored cluster has\n%s\nwant\n%s", after, before)
+		}
+	}, "remote.log.storage.system.enable=true", "remote.log.storage.url=file:///bucket", "remote.log.backup.interval.ms=300000")
+}
+
+func TestATopicThatAJobReadsLaterCountsFromItsCommit(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		c.declare("billing: {reads: [orders, invoices], maxDelay: 1m}")
+		c.write("orders", 0, 10)
+		c.commitFirstPartition(10)
+		c.start(reader{group: "billing", topic: "invoices"})
+		c.expectNoMessage(4 * time.Minute)
+	})
+}
+
+func TestMorePositionsThanALeaderLooksUpAtOnceAreAllMeasured(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		const count = 30_000
+		c.write("orders", 0, count)
+		time.Sleep(time.Minute)
+		lags := make([]groups.GroupLag, count)
+		for i := range lags {
+			lags[i].Partitions = []groups.PartitionLag{{Topic: "orders", CommittedOffset: int64(i)}}
+		}
+		direct, err := admin.Connect(t.Context(), c.Client, admin.QueryTimeout)
+		c.Must(err)
+		defer direct.Close()
+		direct.Probe(t.Context())
+		c.Must(groups.MeasureLags(t.Context(), direct, lags))
+		if last := lags[count-1]; last.Lag != 1 || last.LagTime.OrZero() < time.Minute {
+			t.Errorf("the last group has the lag %d and the delay %v, want 1 and a minute", last.Lag, last.LagTime.OrZero())
 		}
 	})
 }

@@ -36,13 +36,17 @@ func TestAJobThatNeverRunsAgainIsToldToItsOwnReceiver(t *testing.T) {
 }
 
 func TestAnApplicationThatNeverStartsIsDelayedFromItsDeclaration(t *testing.T) {
-	inCluster(t, func(t *testing.T, c *cluster) {
-		c.write("orders", 1, 5)
-		time.Sleep(3 * time.Minute)
-		c.declare("billing: {reads: [orders], maxDelay: 2m}")
-		c.expectNoMessage(2 * time.Minute)
-		c.expectMessage(promisedTime, "application billing", "5 records are waiting", "none of its groups has committed")
-	})
+	for _, keys := range []string{"reads: [orders]", "reads: [ord*]", "reads: [orders], temporaryGroups: true"} {
+		t.Run(keys, func(t *testing.T) {
+			inCluster(t, func(t *testing.T, c *cluster) {
+				c.write("orders", 1, 5)
+				time.Sleep(2 * time.Minute)
+				c.declare("billing: {" + keys + ", maxDelay: 1m}")
+				c.expectNoMessage(90 * time.Second)
+				c.expectMessage(promisedTime-time.Minute, "application billing", "5 records are waiting", "none of its groups reads")
+			})
+		})
+	}
 }
 
 func TestAnUndeclaredJobIsToldBeforeItsLossAndALossIsNoAllClear(t *testing.T) {
@@ -95,6 +99,7 @@ func TestAProducerThatHangsIsToldAfterMaxSilenceAlthoughBrokersRestart(t *testin
 		c.expectNoMessage(6*time.Minute + 10*time.Second)
 		stop()
 		c.expectNoMessage(2 * time.Minute)
+		c.declare("shop: {writes: [orders], maxSilence: 4m, critical: true}", "import: {writes: [orders]}") // which must not start the silence anew
 		for _, id := range c.IDs {
 			c.Kill(id)
 			c.Heal()
@@ -204,12 +209,11 @@ func TestALongJobOfAnUndeclaredGroupIsNeverAdvisedToBeSkipped(t *testing.T) {
 
 func TestABackfillWithOldTimestampsIsNoDelay(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *cluster) {
-		c.CreateTopic("history", 0, "retention.ms=-1")
 		c.declare("report: {reads: [history], maxDelay: 3m}")
-		c.Commit("report", "history", 0)
-		time.Sleep(4 * time.Minute)
+		c.CreateTopic("history", 0, "retention.ms=-1")
 		old := &kgo.Record{Topic: "history", Timestamp: time.Now().Add(-300 * 24 * time.Hour)}
 		c.Must(c.Client.ProduceSync(t.Context(), old).FirstErr())
+		c.Commit("report", "history", 0)
 		c.expectNoMessage(2 * time.Minute)
 		c.Kill(1) // whichever node has led the partition, its successor must know when the record has arrived
 		c.Heal()

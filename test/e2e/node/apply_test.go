@@ -61,7 +61,7 @@ func TestABrokerBehindAPortMappingAppliesItsFile(t *testing.T) {
 	server := harness.NewServer(t, t.TempDir())
 	applyAtStart(t, "topics: {orders: }\napplications: {shop: {writes: [orders], passwordEnv: SHOP_PASSWORD}}", server)
 	server.Launch(t, "advertised.listeners=PLAINTEXT://"+harness.FreeAddr(t))
-	awaitLogged(t, server, "applied the file", `"changes":2`)
+	awaitLogged(t, server, "applied the file", `"changes":3`)
 }
 
 func TestAnInvalidFileToApplyPreventsTheStart(t *testing.T) {

@@ -56,8 +56,7 @@ func TestKafkaConnectRunsFromItsEntry(t *testing.T) {
 		if out := c.Sh("stele status"+asMonitor, "totals", "worker"); strings.Contains(out, "ot checked") {
 			c.Error("want a monitor to have all the permissions that `stele status` needs")
 		}
-		c.MustFail("stele consume lines --from earliest --count 1"+asMonitor, "stele acl explain")
-		c.AllowMessages("access-denied")
+		c.MustFail("stele status --command-config production/clients/shop/java.properties", "kind: monitor")
 	})
 }
 
@@ -82,7 +81,7 @@ func TestEachBrokenExpectationIsToldToItsReceiver(t *testing.T) {
 		stopBeacon := c.Background("beacon", "while sleep 5; do echo beat; done | "+
 			"stele produce beats --command-config production/clients/beacon/java.properties")
 
-		stopNest := c.Background("nest", "while true; do "+nest+" || sleep 5; done")
+		stopNest := c.Background("nest", nest)
 		denial := c.ExpectMessage(payments, "access-denied", time.Now().Add(promisedTime))
 		line := regexp.MustCompile("write `(.*?)` in its entry").FindStringSubmatch(denial)
 		if line == nil {
@@ -90,6 +89,8 @@ func TestEachBrokenExpectationIsToldToItsReceiver(t *testing.T) {
 		}
 		c.ChangeDeclarations("nest: {", "nest: {"+line[1]+", ")
 		c.Sh("stele apply production/cluster.yaml --prune --yes && echo first | stele produce events")
+		stopNest() // after a denial, NestJS keeps running without its consumer
+		stopNest = c.Background("nest", nest)
 		c.Await("cat nest.log", "handled first")
 		c.Follow("apply.md", "See how the applications are doing", "billing", "nest")
 
