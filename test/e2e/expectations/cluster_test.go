@@ -56,8 +56,9 @@ func (m message) String() string { return fmt.Sprintf("\nto %s: %s\n%s", m.recei
 type cluster struct {
 	*virtual.Trio
 
-	mu       sync.Mutex
-	messages []message // not yet taken by the test
+	mu            sync.Mutex
+	messages      []message // not yet taken by the test
+	lastHeartbeat time.Time
 }
 
 func inCluster(t *testing.T, test func(t *testing.T, c *cluster), more ...string) {
@@ -103,9 +104,12 @@ func (c *cluster) serveReceivers() {
 	c.Must(err)
 	server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		m := message{receiver: strings.TrimPrefix(r.URL.Path, "/")}
-		if json.NewDecoder(r.Body).Decode(&m) == nil { // a heartbeat has no body
-			c.mu.Lock()
-			defer c.mu.Unlock()
+		err := json.NewDecoder(r.Body).Decode(&m)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if m.receiver == "heartbeat" {
+			c.lastHeartbeat = time.Now()
+		} else if err == nil { // a broker can be killed while it sends
 			c.messages = append(c.messages, m)
 		}
 	})}

@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/diagnosis/notify"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
+	"github.com/stelelog/stele/test/harness/pki"
 )
 
 func TestAJobThatNeverRunsAgainIsToldToItsOwnReceiver(t *testing.T) {
@@ -221,4 +222,28 @@ func TestABackfillWithOldTimestampsIsNoDelay(t *testing.T) {
 			t.Errorf("want a message about the delay, got %v", m)
 		}
 	})
+}
+
+func TestExpiredCertificatesAreCriticalAndStopTheHeartbeat(t *testing.T) {
+	const lifetime = 2 * time.Minute
+	virtualStart := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
+	template := pki.Template("node", "n1", "n2", "n3")
+	template.NotBefore, template.NotAfter = virtualStart, virtualStart.Add(lifetime)
+	node := (*pki.Identity)(nil).Sign(template)
+	inCluster(t, func(t *testing.T, c *cluster) {
+		c.messagesAfter(lifetime)
+		got := slices.DeleteFunc(c.messagesAfter(promisedTime), func(m message) bool {
+			return m.receiver != "all" || m.Incident.Cause.Check == rules.CertificateExpiring
+		})
+		c.expectOne(got, "CRITICAL", "certificates of the nodes have expired")
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if c.lastHeartbeat.IsZero() || c.lastHeartbeat.After(template.NotAfter.Add(30*time.Second)) {
+			t.Errorf("the last heartbeat came at %v, want it shortly before %v", c.lastHeartbeat, template.NotAfter)
+		}
+	},
+		"listeners=PLAINTEXT://n{id}:9092,CONTROLLER://n{id}:9093,SSL://n{id}:9094", "inter.broker.listener.name=SSL",
+		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SSL:SSL",
+		"ssl.keystore.type=PEM", "ssl.keystore.key="+string(node.KeyPEM()), "ssl.keystore.certificate.chain="+string(node.CertificatePEM()),
+		"ssl.truststore.type=PEM", "ssl.truststore.certificates="+string(node.CertificatePEM()))
 }
