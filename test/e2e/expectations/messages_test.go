@@ -54,7 +54,7 @@ func TestAnUndeclaredJobIsToldBeforeItsLossAndALossIsNoAllClear(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *cluster) {
 		c.CreateTopic("events", 0, "retention.ms=900000")
 		stop := c.schedule(reader{group: "nightly", topic: "events"}, 10*time.Second, 2*time.Minute)
-		for range 2 {
+		for range 3 {
 			c.write("events", 0, 1)
 			time.Sleep(130 * time.Second)
 		}
