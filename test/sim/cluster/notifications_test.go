@@ -3,11 +3,11 @@
 package cluster
 
 import (
-	"strings"
 	"encoding/json"
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/diagnosis/notify"
