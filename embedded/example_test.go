@@ -88,5 +88,5 @@ func ExampleCluster_Truncate() {
 	// 1: b
 	// 2: c
 	// reset: truncated
-	// 1: d
+	// 100003: d
 }

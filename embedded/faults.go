@@ -128,8 +128,8 @@ func (c *Cluster) awaitPartition(ctx context.Context, topic string, partition, l
 }
 
 // Truncate removes the records of a partition from offset on, on all replicas, and starts a new leader epoch. To clients
-// that is an unclean leader election: acknowledged records are lost, new records reuse their offsets, and a consumer
-// that had read further must detect the truncation (KIP-320).
+// that is an unclean leader election: acknowledged records are lost, new records follow a gap in the offsets, and a
+// consumer that had read further must detect the truncation (KIP-320).
 //
 // offset must be between the log start and log end offsets. A batch is removed whole, so Truncate returns the new log
 // end offset, which may be lower. All brokers with a replica are restarted, including stopped ones. Tiered topics are

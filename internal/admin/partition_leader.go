@@ -69,6 +69,9 @@ func (at PartitionLeader) TimeOf(ctx context.Context, client *kgo.Client, offset
 		if err != nil {
 			return nil
 		}
+		if b.IsGap() {
+			return at.TimeOf(ctx, client, b.NextOffset())
+		}
 		for r, err := range b.Stamps(record.Limits{}) {
 			if err == nil && r.Offset >= offset && r.Timestamp >= 0 {
 				return TimeFromMillis(r.Timestamp)

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -16,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // The queries in this file serve paginated views. They take the partitions or groups of one page and send requests
@@ -163,6 +165,31 @@ func OffsetsAt(
 	return QueryEachLeader(ctx, "list offsets", partitions,
 		func(ctx context.Context, leader int32, topics map[string][]int32) (PartitionNumbers, error) {
 			return ListOffsetsOn(ctx, client.Broker(int(leader)), topics, timestamp, -1)
+		})
+}
+
+// OffsetsInGaps returns how many offsets of each partition are in gaps (P20). Markers and aborted records before the first
+// record count too. The number is 0 if it is unknown. missing names the leaders that failed.
+func OffsetsInGaps(ctx context.Context, client *kgo.Client, partitions []PartitionState) (offsets PartitionNumbers, missing error) {
+	return QueryEachLeader(ctx, "list offsets", partitions,
+		func(ctx context.Context, leader int32, topics map[string][]int32) (PartitionNumbers, error) {
+			var query extension.LagQuery
+			found, atLogStart := PartitionNumbers{}, extension.LagPosition{}
+			for topic, ids := range topics {
+				for _, id := range ids {
+					found[kafka.TopicPartition{Topic: topic, Partition: id}] = 0
+					query.Add(kafka.TopicPartition{Topic: topic, Partition: id}, atLogStart)
+				}
+			}
+			err := query.Run(func(req *kmsg.ListOffsetsRequest) (kmsg.Response, error) {
+				return client.Broker(int(leader)).Request(ctx, req)
+			})
+			for at := range found {
+				if lag := query.Lag(at, atLogStart, time.Now()); lag.LogStart >= 0 {
+					found[at] = lag.HighWatermark - lag.LogStart - lag.Records
+				}
+			}
+			return found, err
 		})
 }
 

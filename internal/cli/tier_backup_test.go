@@ -158,7 +158,7 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 	n.expect("config set --all-brokers remote.log.backup.interval.ms=1000", 0)
 	n.put(n.client(), "plain", "d=1")
 	n.put(n.client(), "payments", "later=1")
-	n.await("backup verify --data", 0, "plain 0 1-3", "payments 0 0-6")
+	n.await("backup verify --data", 0, "plain 0 1-100003", "payments 0 0-100006")
 	n.awaitBackup()
 	n.await("backup status", 0)
 	n.Stop()

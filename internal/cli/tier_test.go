@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -208,12 +209,12 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 		t.Errorf("committed offsets %+v: %v", committed, err)
 	}
 	// The old cluster issued IDs from the same block as the early producer's.
-	if r := n.send(n.client(), "f", "g"); r.Offset != 5 || r.ProducerID < early.ProducerID+1<<30 {
+	if r := n.send(n.client(), "f", "g"); r.Offset != 5+extension.MinGap || r.ProducerID < early.ProducerID+1<<30 {
 		t.Errorf("a new record has offset %d and producer ID %d", r.Offset, r.ProducerID)
 	}
 	alice := n.client(kgo.SASL(scram.Auth{User: "alice", Pass: "wonder"}.AsSha256Mechanism()))
 	if ends, err := kadm.NewClient(alice).ListEndOffsets(t.Context(), "orders"); err != nil ||
-		ends["orders"][0].Offset != 6 {
+		ends["orders"][0].Offset != 6+extension.MinGap {
 		t.Errorf("the restored user sees %+v: %v", ends, err)
 	}
 
@@ -221,7 +222,7 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 	old.await("backup status", 1, "taken over by a cluster of store epoch 1")
 	old.expect("topic delete --yes orders", 0)
 	old.Stop()
-	n.await("backup verify orders --data", 0, "orders 0 0-4")
+	n.await("backup verify orders --data", 0, "orders 0 0-100004")
 	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b c d f g")
 }
 
@@ -328,7 +329,7 @@ func TestRestoreReportsADamagedPartitionAndSucceedsAfterItsRepair(t *testing.T) 
 			n.expect("tier repair orders --partition 0 --dry-run", 0, c.lost)
 			n.expect("tier repair --yes orders --partition 0", 0, c.lost)
 			n.expect("backup restore --yes --all --accept-loss", 0)
-			if r := n.send(n.client(), "d"); r.Offset != 2 {
+			if r := n.send(n.client(), "d"); r.Offset != 2+extension.MinGap {
 				t.Errorf("the next record got offset %d", r.Offset)
 			}
 			out := n.expect("consume orders --from earliest --stop-at-end --format %k", 0)

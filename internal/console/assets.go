@@ -76,7 +76,7 @@ var tones = map[string]string{
 	groups.NotReady: "warning", "cordoned": "warning", "unstable": "warning", "PrepareAbort": "warning", "CompleteAbort": "warning",
 	rules.FindingAtRisk: "warning", rules.FindingUnassigned: "warning", rules.FindingTransaction: "warning",
 	rules.FindingStuck: "warning", rules.FindingNoNewCommit: "warning", rules.FindingFallingBehind: "warning",
-	rules.FindingHot: "warning", rules.FindingMaybeTruncated: "warning", rules.FindingRemoved: "warning",
+	rules.FindingHot: "warning", rules.FindingRemoved: "warning",
 	rules.FindingEpochUnknown: "warning", rules.FindingHistory: "warning", rules.FindingRedelivered: "warning",
 
 	"offline": "critical", "missing": "critical", "aborted": "critical", rules.FindingTopicGone: "critical",

@@ -19,11 +19,12 @@ import (
 	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
 
 // logRanges holds the offsets and sizes of the partitions on a page.
-type logRanges struct{ starts, ends, sizes admin.PartitionNumbers }
+type logRanges struct{ starts, ends, inGaps, sizes admin.PartitionNumbers }
 
 func (r *request) ranges(partitions []admin.PartitionState, withSizes bool) (l logRanges) {
 	var queries sync.WaitGroup
@@ -35,16 +36,21 @@ func (r *request) ranges(partitions []admin.PartitionState, withSizes bool) (l l
 	}
 	queries.Wait()
 	r.incomplete(cmp.Or(ofEnds, ofStarts))
+	// Only an election can start a gap. If this query fails, the gaps count as records.
+	mayHaveGaps := slices.DeleteFunc(slices.Clone(partitions), func(p admin.PartitionState) bool {
+		return p.LeaderEpoch == 0 || l.records(p) < extension.MinGap
+	})
+	l.inGaps, _ = admin.OffsetsInGaps(r.ctx, r.client, mayHaveGaps)
 	return l
 }
 
-// records returns the number of offsets in a partition, or -1 if it is unknown.
+// records returns the number of offsets in a partition that are not in a gap, or -1 if it is unknown.
 func (l logRanges) records(p admin.PartitionState) int64 {
 	start, end := l.starts.Of(p.TopicPartition), l.ends.Of(p.TopicPartition)
 	if start < 0 || end < 0 {
 		return -1
 	}
-	return max(0, end-start)
+	return max(0, end-start-l.inGaps[p.TopicPartition])
 }
 
 // addKnown returns a + b, or -1 if either is unknown.
@@ -159,8 +165,10 @@ func topicPage(r *request) error {
 		Pager   pager
 		Clients topClients
 		Mirror  *mirror.MirroredTopic // nil unless the topic is or was a mirror
+		Waits   []extension.RetentionWait
 	}{Topic: t, Mirror: r.mirrorOf(t)}
 	var listing sync.WaitGroup
+	listing.Go(func() { view.Waits = topics.RetentionWaits(r.ctx, r.client)[t.Name] })
 	var recorded clients.Activity
 	var unrecorded error
 	listing.Go(func() {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Tiered reports whether a topic has remote.storage.enable=true (KIP-405). Kafka stores the value as it was written,
@@ -36,6 +37,8 @@ type RestoreSource struct {
 	Point string
 	// Committed has the IDs of the producers whose open transactions at the point are committed. All others are aborted.
 	Committed []int64
+	// Parts, unless it is empty, has the only records that the topic gets. Point and Committed are then unset.
+	Parts []extension.RestoredPart `kafka:"tag=0"`
 }
 
 // Active reports whether a restore is in progress.

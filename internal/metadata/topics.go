@@ -35,6 +35,7 @@ type Partition struct {
 	PartitionEpoch int32
 	RecoveryState  int8
 	Placement      Placement
+	Gap            Gap
 	// Undelete is nil unless the partition's topic was undeleted.
 	Undelete *Undelete
 }
@@ -61,7 +62,7 @@ func (p *Partition) Record(topic kafka.UUID) *PartitionRecord {
 		Leader:         p.Leader, LeaderRecoveryState: p.RecoveryState, LeaderEpoch: p.LeaderEpoch,
 		PartitionEpoch: p.PartitionEpoch,
 		Directories:    p.Directories, EligibleLeaderReplicas: nilIfEmpty(p.ELR),
-		LastKnownELR: nilIfEmpty(p.LastKnownELR), Unknown: append(p.Placement.Tags(), p.Undelete.Tags()...),
+		LastKnownELR: nilIfEmpty(p.LastKnownELR), Unknown: slices.Concat(p.Placement.Tags(), p.Gap.Tags(), p.Undelete.Tags()),
 	}
 }
 
@@ -121,7 +122,7 @@ func newPartition(r *PartitionRecord) *Partition {
 		RemovingReplicas: r.RemovingReplicas, AddingReplicas: r.AddingReplicas, ELR: r.EligibleLeaderReplicas,
 		LastKnownELR: r.LastKnownELR,
 		Leader:       r.Leader, LeaderEpoch: r.LeaderEpoch, PartitionEpoch: r.PartitionEpoch,
-		RecoveryState: r.LeaderRecoveryState, Placement: r.Placement(), Undelete: undeleteIn(r),
+		RecoveryState: r.LeaderRecoveryState, Placement: r.Placement(), Gap: r.Gap(), Undelete: undeleteIn(r),
 	}
 }
 
@@ -166,6 +167,7 @@ func (p *Partition) Change(r *PartitionChangeRecord) *Partition {
 		n.LastKnownELR = r.LastKnownELR
 	}
 	n.Placement = p.placementAfter(r)
+	n.Gap = gapIn(r.Unknown, p.Gap)
 	n.PartitionEpoch++
 	return &n
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"net"
 
+	"github.com/stelelog/stele/internal/base/clock"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/metadata"
@@ -58,6 +59,9 @@ func (n *Node) RestorePoints() *restorepoint.Service { return n.broker.points }
 
 // Ledger returns the node's in-memory event history.
 func (n *Node) Ledger() *events.Ledger { return n.ledger }
+
+// Clocks returns what the node knows about the clocks of the other brokers.
+func (n *Node) Clocks() *clock.Majority { return &n.clocks }
 
 // NotReady returns the unmet conditions that /readyz reports. It is empty when the node is ready.
 func (n *Node) NotReady() []string { return n.readiness.Missing() }

@@ -133,6 +133,7 @@ func (b *brokerPart) start() error {
 		Publish:              b.publish, OnHealthChange: b.setReadiness, FullDirectories: b.fullDirectories,
 		LeaderlessLogs: b.replicas.LeaderlessLogs, OnCandidates: b.replicas.SetCandidates, Logger: b.logger,
 		SampleLoad: b.loadSampler(), OnIsolationChange: b.isolationChanged, LatestConnection: b.server.LatestConnection,
+		Clocks: &b.clocks,
 		ElectsUncleanly: func(image *metadata.Image, topic string) bool {
 			return lifecycle.ElectsUncleanly(image, b.config, b.id, topic)
 		},
@@ -190,7 +191,7 @@ func (b *brokerPart) startReplicas(paths map[kafka.UUID]string) {
 		},
 		TxnMaxTimeout:   b.config.Duration(config.TransactionMaxTimeoutMs),
 		DirectoryFailed: b.directoryFailed, OnLeaderless: func() { b.lifecycle.ReportLogs() },
-		Leader: b.leader, OnFollow: b.opts.Follow, Now: b.opts.Now,
+		Leader: b.leader, OnFollow: b.opts.Follow, Now: b.opts.Now, Clocks: &b.clocks,
 		Fetchers: func(image *metadata.Image) int {
 			return lifecycle.Settings(image, b.config, b.id).Int(config.NumReplicaFetchers)
 		},
@@ -209,6 +210,7 @@ func (b *brokerPart) startReplicas(paths map[kafka.UUID]string) {
 			b.lifecycle.ReportDirectory(topic, partition, dir)
 		},
 	})
+	b.loadArrivals() // before any replica leads, because the size of a gap depends on them
 	b.onStop(func() {
 		epoch := datadir.CleanBrokerEpoch(b.dirs)
 		if b.lifecycle != nil && b.lifecycle.Epoch() >= 0 {
@@ -231,13 +233,14 @@ func (b *brokerPart) startTransactions() {
 		})
 	b.onStop(b.txnChannel.Close)
 	b.txns = coordinator.NewTransactions(coordinator.TransactionOptions{
-		Now: b.opts.Now, Broker: coordinatorBroker{b},
+		Now: b.coordinatorTime, Broker: coordinatorBroker{b},
 		Config: txn.Config{
 			MaxTimeout:     b.config.Duration(config.TransactionMaxTimeoutMs),
 			IDExpiration:   b.config.Duration(config.TransactionalIDExpirationMs),
 			AbortInterval:  b.config.Duration(config.TransactionAbortTimedOutTransactionCleanupIntervalMs),
 			ExpiryInterval: b.config.Duration(config.TransactionRemoveExpiredTransactionCleanupIntervalMs),
 			NextProducerID: b.lifecycle.TryProducerID,
+			Clocks:         &b.clocks,
 			Memory:         &b.state.transactionalIDs,
 			ActiveMemory:   &b.state.openTransactions,
 		},
@@ -287,6 +290,7 @@ func (b *brokerPart) publish(image *metadata.Image, delta *metadata.Delta) error
 	b.mirrorPoints.SetImage(image)
 	isFirst := delta == nil && b.lifecycle.Image().Offset() < 0
 	if isFirst {
+		b.lifecycle.ReadClocks(image)
 		b.readiness.Explain(readyStarted, func() string { return b.dirs.LoadProgress().String() })
 		err := b.replicas.Load(context.Background(), image)
 		b.readiness.Explain(readyStarted, nil)
@@ -374,8 +378,8 @@ func (b *brokerPart) serveClients() {
 		LastWrites: func() ([]activity.LastWrite, time.Duration) { return b.activity.LastWrites(time.Now()) },
 	})
 	b.runUntilStop(b.watcher.KeepSaved)
-	b.loadArrivals()
 	b.runUntilStop(b.keepArrivalsSaved)
+	b.runUntilStop(b.followReaders)
 	b.stopWatching = b.runUntilStop(b.watcher.Run)
 	b.watchActivity()
 	// An operator who has turned off the lag metrics wants to save the cost of measuring.
@@ -400,6 +404,8 @@ func (b *brokerPart) addStatus(status *extension.NodeStatus) {
 			}
 		}
 	}
+	own := b.ownTime()
+	status.ClockErrorMs = own.Sub(b.clocks.Agree(own)).Milliseconds()
 	status.Limits = b.nodeLimits()
 	status.SickDirectories = b.sickDirectories()
 	if b.lifecycle.MetadataLag() > extension.StaleMetadata {

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"crypto/rand"
 	"fmt"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/server/interbroker"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 )
 
@@ -24,6 +26,7 @@ func (b *brokerPart) startGroups() {
 			MaxSizes:               func() group.MaxSizes { return *b.state.groupSizes.Load() },
 			OffsetsRetention:       b.config.Duration(config.OffsetsRetentionMinutes),
 			RetentionCheckInterval: b.config.Duration(config.OffsetsRetentionCheckIntervalMs), NewUUID: newMemberUUID,
+			Clocks:            &b.clocks,
 			Memory:            &b.state.groups,
 			Reserve:           &b.state.existingGroups,
 			ConsumerAssignors: b.config.ConsumerAssignors(),
@@ -33,10 +36,16 @@ func (b *brokerPart) startGroups() {
 			ShareSettings:        groupSettings(b.config, b.id, config.ShareMembers),
 			StreamsSettings:      streamsSettings(b.config, b.id),
 		},
-		Now: b.opts.Now, CommitTimeout: b.config.Duration(config.OffsetsCommitTimeoutMs),
+		Now: b.coordinatorTime, CommitTimeout: b.config.Duration(config.OffsetsCommitTimeoutMs),
 		Logger: b.logger, Ledger: b.ledger,
 	})
 	b.onStop(b.groups.Close)
+}
+
+// followReaders keeps the positions for which retention waits up to date, until ctx ends.
+func (b *brokerPart) followReaders(ctx context.Context) {
+	interbroker.FollowReaders(ctx, b.lifecycle, b.config.InterBrokerListener(),
+		b.config.Duration(config.LogRetentionCheckIntervalMs), b.replicas.SetReaders)
 }
 
 // mayMigrate reports whether group.consumer.migration.policy allows online migration in a direction, "upgrade" or

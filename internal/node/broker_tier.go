@@ -50,7 +50,7 @@ func (b *brokerPart) openTier() error {
 			return err
 		}
 	}
-	started := b.tierTime()
+	started := b.agreedTime()
 	cacheIn := append(b.dirs.Online(), b.config.LogDirs()...)[0]
 	b.tier = tier.New(tier.Options{
 		Bucket:   tier.Bucket{Store: store, ClusterID: b.data.ClusterID},
@@ -62,7 +62,7 @@ func (b *brokerPart) openTier() error {
 			return lifecycle.TierSettings(image, b.config, b.id)
 		},
 		Active: b.sessionCurrent,
-		Now:    b.tierTime, Logger: b.logger, Ledger: b.ledger,
+		Now:    b.agreedTime, Logger: b.logger, Ledger: b.ledger,
 		Identity: func() tier.Identity { return b.tierIdentity(started) },
 	})
 	return nil
@@ -104,17 +104,9 @@ func (b *brokerPart) startRestorePoints() {
 		Image: b.lifecycle.Image, CurrentImage: b.lifecycle.CurrentImage, Send: send,
 		IntervalWithoutBackup: b.config.Duration(config.RemoteLogStorageSnapshotIntervalMs),
 		Credentials:           b.config.Bool(config.RemoteLogStorageSnapshotCredentialsEnable),
-		Now:                   b.tierTime, Logger: b.logger, Ledger: b.ledger,
+		Now:                   b.agreedTime, Logger: b.logger, Ledger: b.ledger,
 	})
 	b.runUntilStop(b.points.Run)
-}
-
-// tierTime is the clock for the times in the store.
-func (b *brokerPart) tierTime() time.Time {
-	if b.opts.Now == nil {
-		return time.Now()
-	}
-	return b.opts.Now()
 }
 
 // closeTier stops all remote work. It must run before the replicas close.

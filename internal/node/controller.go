@@ -85,7 +85,7 @@ func (c *controllerPart) start(ctx context.Context) error {
 	host, err := quorum.Open(quorum.Options{
 		FS: c.watchdog.FS(), Now: c.opts.Now, Dir: c.data.MetadataDir, Identity: c.data.Identity(),
 		Controller: controller.Options{NodeID: c.id, ClusterID: c.data.ClusterID, Static: c.config,
-			MemoryLimit: c.opts.MemoryLimit, Rand: mathrand.New(mathrand.NewPCG(mathrand.Uint64(), mathrand.Uint64()))},
+			Clocks: &c.clocks, MemoryLimit: c.opts.MemoryLimit, Rand: mathrand.New(mathrand.NewPCG(mathrand.Uint64(), mathrand.Uint64()))},
 		Config: quorum.Config{
 			SegmentBytes: int32(c.config.Int(config.MetadataLogSegmentBytes)),
 			SegmentMs:    c.config.Long(config.MetadataLogSegmentMs),

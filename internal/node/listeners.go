@@ -39,7 +39,7 @@ func (n *Node) listen() error {
 		opts.Activity = n.broker.activity
 		opts.IsBroker = n.broker.api.IsBroker
 		opts.CheckClient = n.broker.api.CheckClient
-		opts.PingReply = n.broker.api.PingReply
+		opts.PingReply, opts.Clock = n.broker.api.PingReply, n.ownTime
 		opts.MayLogInLater = n.broker.api.MayLogInLater
 		opts.Handlers = append(opts.Handlers, n.broker.api.Handlers(n.receivesClientMetrics())...)
 		for _, l := range n.config.ClientListeners() {

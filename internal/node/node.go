@@ -138,7 +138,7 @@ func (n *Node) openDirectories() error {
 	n.watchdog = n.newWatchdog()
 	n.logFS = newTimedFS(n.watchdog.FS(), n.config.LogDirs())
 	dirs, err := n.data.Open(datadir.OpenOptions{
-		FS: n.logFS, OnEvent: n.broker.counters.LogEvent, OnOffline: n.broker.directoryOffline,
+		FS: n.logFS, Clocks: &n.clocks, OnEvent: n.broker.counters.LogEvent, OnOffline: n.broker.directoryOffline,
 		MaxOpenFiles: maxOpenFiles(n.config.Int(config.LogMaxOpenFiles), handleLimit()),
 	})
 	if err != nil {

@@ -82,11 +82,16 @@ func (t removalTest) run(removed removal, policy string, crashes bool) {
 	if err != nil || result.Error != "" || len(result.Lost) == 0 {
 		t.Fatalf("the salvage gave %+v and %v, want the lost offsets", result, err)
 	}
-	t.produce(n, 6)
+	// The broker cannot know where the lost files have ended, so a gap follows.
+	next := int64(6)
+	if lostEnd := !slices.Contains(removed.left, 5); lostEnd {
+		next += 1 + extension.MinGap
+	}
+	t.produce(n, next)
 	n.Kill()
 
 	n = t.start()
-	want := append(slices.Clone(removed.left), 6)
+	want := append(slices.Clone(removed.left), next)
 	if got, err := t.consume(n, earliest); err != nil || !slices.Equal(got, want) {
 		t.Errorf("a new consumer got the offsets %v and %v, want %v", got, err, want)
 	}
@@ -144,7 +149,7 @@ func (t removalTest) produce(n *Node, offsets ...int64) {
 	}
 }
 
-// consume reads up to offset 6, or until the client reports an error.
+// consume reads up to the first offset above 5, or until the client reports an error.
 func (t removalTest) consume(n *Node, from kgo.Offset, options ...kgo.Opt) (offsets []int64, err error) {
 	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(n.Addr("PLAINTEXT").String()),
 		kgo.MetadataMinAge(20*time.Millisecond), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"t": {0: from}}))...)
@@ -152,7 +157,7 @@ func (t removalTest) consume(n *Node, from kgo.Offset, options ...kgo.Opt) (offs
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	for err == nil && !slices.Contains(offsets, 6) {
+	for err == nil && !slices.ContainsFunc(offsets, func(offset int64) bool { return offset >= 6 }) {
 		fetches := client.PollFetches(ctx)
 		fetches.EachRecord(func(r *kgo.Record) { offsets = append(offsets, r.Offset) })
 		err = fetches.Err()

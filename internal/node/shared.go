@@ -6,7 +6,9 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"github.com/stelelog/stele/internal/base/clock"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -29,6 +31,8 @@ type shared struct {
 	ledger      *events.Ledger
 	id          int32
 	incarnation kafka.UUID
+	// clocks has the times of the other brokers, by which all that deletes by age corrects this node's time.
+	clocks clock.Majority
 
 	data *datadir.Directories
 	dirs *log.Dirs // the logs in data
@@ -95,3 +99,17 @@ func (n *shared) runUntilStop(tasks ...func(context.Context)) (stop func()) {
 	n.onStop(stop)
 	return stop
 }
+
+// ownTime is the clock of this node.
+func (s *shared) ownTime() time.Time {
+	if s.opts.Now == nil {
+		return time.Now()
+	}
+	return s.opts.Now()
+}
+
+// agreedTime is the time of most brokers; see clock.Majority.Agree.
+func (s *shared) agreedTime() time.Time { return s.clocks.Agree(s.ownTime()) }
+
+// coordinatorTime is the clock of the coordinators. If it were behind the others, a new commit would look old enough to expire.
+func (s *shared) coordinatorTime() time.Time { return s.clocks.Stamp(s.ownTime()) }

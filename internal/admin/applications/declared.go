@@ -145,3 +145,18 @@ func (d *Declared) MeasureUnread(ctx context.Context, direct *admin.Direct, lags
 	}
 	return groups.MeasureLags(ctx, direct, d.Unread)
 }
+
+// StateAdvice is extension.Applications.StateAdvice as a sentence, for the applications of a cluster. If none of them is
+// concerned, the name of a changelog topic may still show an application that is not declared. Otherwise the result is "".
+func StateAdvice(ctx context.Context, client *kgo.Client, topics []string) string {
+	ctx, cancel := context.WithTimeout(ctx, admin.QueryTimeout)
+	defer cancel()
+	declared, _ := call.Applications.Send(ctx, client, call.None{})
+	if advice := declared.Applications.StateAdvice(topics); advice != "" {
+		return "Before the applications go on, " + advice + "."
+	}
+	if slices.ContainsFunc(topics, func(topic string) bool { return strings.HasSuffix(topic, "-changelog") }) {
+		return "Delete the state directory of each Kafka Streams application before you start it."
+	}
+	return ""
+}

@@ -270,9 +270,18 @@ func (c *comparison) compareApplications() {
 	}
 	for _, name := range slices.Sorted(maps.Keys(omitted)) {
 		if omitted[name] {
-			c.add(Change{Action: Delete, Kind: OfApplication, Name: name})
+			c.add(Change{Action: Delete, Kind: OfApplication, Name: name, Detail: c.describeEndOfWait(name)})
 		}
 	}
+}
+
+// describeEndOfWait says what the removal of an application means for retention, or returns "" if it means nothing.
+func (c *comparison) describeEndOfWait(name string) string {
+	stored := c.cluster.Applications.Named(name)
+	if stored == nil || !slices.ContainsFunc(stored.Reads, stored.HoldsRecords) {
+		return ""
+	}
+	return "retention then deletes the old records that it has not read"
 }
 
 func (c *comparison) compareApplication(user User) {
@@ -321,6 +330,9 @@ func (c *comparison) warnOfExpectations(a extension.Application) {
 	for _, topic := range c.file.Topics {
 		retentionMs, err := strconv.ParseInt(topic.Settings["retention.ms"], 10, 64)
 		expires := err == nil && retentionMs >= 0 && topic.Settings["cleanup.policy"] != "compact"
+		if wait, err := strconv.ParseInt(topic.Settings["retention.reader.wait.ms"], 10, 64); err == nil && a.HoldsRecords(topic.Name) {
+			retentionMs = saturate.Add(retentionMs, extension.ReaderWaitMs(wait, retentionMs))
+		}
 		if expires && a.MayRead(topic.Name) && a.MaxDelayMs > 0 && a.MaxDelayMs >= retentionMs {
 			c.warn("Topic %s deletes records after %s, but they may wait for application %s for %s. Lower maxDelay, or "+
 				"raise retention.ms.", topic.Name, humanize.Duration(saturate.Millis(retentionMs)), a.Name, humanize.ExactDuration(a.MaxDelay()))

@@ -81,6 +81,8 @@ type PartitionLag struct {
 	// it is unknown, as with Apache Kafka.
 	Lag     int64    `json:"lag"`
 	LagTime *Seconds `json:"lagSeconds"`
+	// InGaps is the number of offsets after the first unread record that Lag leaves out, because they are in gaps.
+	InGaps int64 `json:"offsetsInGaps,omitempty"`
 	// RecordAge is the age of that record by its timestamp, by which retention deletes it; nil if unknown. Unless Exact is set
 	// it is a lower bound, because the record is remote or deleted.
 	RecordAge *Seconds `json:"recordAgeSeconds,omitempty"`
@@ -101,6 +103,9 @@ func Unread(p extension.UncommittedPartition) PartitionLag {
 func (p *PartitionLag) TopicPartition() kafka.TopicPartition {
 	return kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 }
+
+// Next returns the offset of the first unread record. It is meaningful only if Lag is positive.
+func (p *PartitionLag) Next() int64 { return p.HighWatermark - p.Lag - p.InGaps }
 
 // Delay returns LagTime, or 0 if that is unknown.
 func (p *PartitionLag) Delay() time.Duration { return p.LagTime.OrZero() }
@@ -242,6 +247,7 @@ func setLags(
 
 func (p *PartitionLag) set(lag extension.Lag, now time.Time) {
 	p.LogStart, p.HighWatermark, p.Lag, p.Exact = lag.LogStart, lag.HighWatermark, lag.Records, lag.Exact
+	p.InGaps = lag.InGaps
 	// The members of a share group complete records in any order, so some of those after its start offset are done.
 	if p.undelivered != nil && p.Lag > 0 {
 		p.Lag = min(p.Lag, *p.undelivered)

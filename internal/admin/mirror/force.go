@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -72,6 +73,10 @@ type ForcedPromotion struct {
 	Topics []extension.MirrorTopic `json:"topics"`
 	// Unmirrored has the records that the source is known to have beyond the promoted ones. It may have more.
 	Unmirrored []UnmirroredRange `json:"unmirrored"`
+	// Gaps has the offsets that the partitions skip, because the source may have used them (P20). A leader may skip more.
+	Gaps []UnmirroredRange `json:"gaps,omitempty"`
+	// StateAdvice is set if applications must discard their local state.
+	StateAdvice string `json:"stateAdvice,omitempty"`
 	// OtherGroups has the groups that are not where the source had them.
 	OtherGroups []extension.MirrorProblem `json:"groupsNotAsAtSource,omitempty"`
 	// If all records were kept, MayRepeat names the groups that have records left to read, of which they may have processed
@@ -97,11 +102,14 @@ type forcing struct {
 	// sourceEnds has the source's end offsets as the leaders knew them, and commits the offsets before the promotion.
 	sourceEnds map[kafka.TopicPartition]int64
 	commits    []groups.GroupLag
-	result     ForcedPromotion
+	// gapEnds has the highest offset that the source may have used, by the estimates of the leaders.
+	gapEnds map[kafka.TopicPartition]int64
+	result  ForcedPromotion
 }
 
 func newForcing(ctx context.Context, client *kgo.Client, link string, options ForceOptions) (*forcing, error) {
 	f := &forcing{client: client, link: link, options: options, sourceEnds: map[kafka.TopicPartition]int64{}}
+	f.gapEnds = map[kafka.TopicPartition]int64{}
 	f.result = ForcedPromotion{
 		ForcePlan: ForcePlan{Discarded: []UnmirroredRange{}}, Topics: []extension.MirrorTopic{},
 		Unmirrored: []UnmirroredRange{}, Lowered: []extension.LoweredOffset{},
@@ -256,6 +264,8 @@ func (f *forcing) describe(ctx context.Context) error {
 		for _, leader := range t.Leaders {
 			partition := kafka.TopicPartition{Topic: t.Topic, Partition: leader.Partition}
 			f.sourceEnds[partition] = max(f.sourceEnds[partition], leader.SourceEnd)
+			used := max(leader.SourceEnd, leader.HighWatermark, 0)
+			f.gapEnds[partition] = max(f.gapEnds[partition], used+max(leader.Gap, extension.MinGap))
 		}
 	}
 	return nil
@@ -353,7 +363,7 @@ func (f *forcing) promoteRemaining(ctx context.Context) error {
 	if len(f.remaining) == 0 && !change.WholeLink {
 		return nil
 	}
-	if err := f.change(ctx, change, f.targets(plan)); err != nil {
+	if err := f.change(ctx, change, f.withGaps(f.targets(plan))); err != nil {
 		return err
 	}
 	return f.describe(ctx)
@@ -372,6 +382,16 @@ func (f *forcing) targets(plan pointPlan) []mirrorTarget {
 	for i := range targets {
 		if planned, goesBack := plan[targets[i].ID]; goesBack {
 			targets[i].Point = &planned.Target
+		}
+	}
+	return targets
+}
+
+// withGaps adds the ends of the gaps to a result of targets.
+func (f *forcing) withGaps(targets []mirrorTarget) []mirrorTarget {
+	for i, t := range f.remaining {
+		for id := range t.Partitions {
+			targets[i].GapEnds = append(targets[i].GapEnds, f.gapEnds[kafka.TopicPartition{Topic: t.Topic, Partition: id}])
 		}
 	}
 	return targets
@@ -523,10 +543,12 @@ func (f *forcing) describeResult(ctx context.Context) error {
 	}
 	topics, err := f.requested(mirrors)
 	ends := map[kafka.TopicPartition]int64{} // Of the partitions that this call has promoted
+	var names []string
 	for _, t := range topics {
 		if t.Promotion == nil {
 			continue // it was reversed meanwhile
 		}
+		names = append(names, t.Topic)
 		f.result.Topics = append(f.result.Topics, t.MirrorTopic)
 		f.result.PointTime = max(f.result.PointTime, t.Promotion.PointTime)
 		for _, p := range t.Promotion.Partitions {
@@ -534,6 +556,7 @@ func (f *forcing) describeResult(ctx context.Context) error {
 			if seen, justPromoted := f.sourceEnds[partition]; justPromoted && p.End >= 0 {
 				p.SourceEnd = max(p.SourceEnd, seen)
 				ends[partition] = p.End
+				f.result.Gaps = append(f.result.Gaps, UnmirroredRange{t.Topic, p.Partition, p.End, f.gapEnds[partition]})
 			}
 			if p.Unmirrored() > 0 {
 				f.result.Unmirrored = append(f.result.Unmirrored, UnmirroredRange{t.Topic, p.Partition, p.End, p.SourceEnd})
@@ -543,6 +566,7 @@ func (f *forcing) describeResult(ctx context.Context) error {
 	for _, group := range f.commits {
 		f.compareCommits(group, ends)
 	}
+	f.result.StateAdvice = applications.StateAdvice(ctx, f.client, names)
 	return err
 }
 

@@ -134,7 +134,8 @@ func (r *Restore) checkEnds(ctx context.Context) error {
 				if err = cmp.Or(err, end.Err); err != nil {
 					return err
 				}
-				if end.EndOffset != want {
+				// A range can end inside a batch or a gap, which is restored whole.
+				if endsInBatch := r.o.Ranges != nil && end.EndOffset > want; end.EndOffset != want && !endsInBatch {
 					return fmt.Errorf("the restored records of %s-%d end at offset %d, but the restore point at %d", topic,
 						partition, end.EndOffset, want)
 				}

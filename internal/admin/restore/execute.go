@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
@@ -58,6 +59,7 @@ func (r *Restore) Run(ctx context.Context) error {
 		r.deleteLeftOut,
 		r.admitApplications,
 		r.finish,
+		r.adviseOnState,
 	)
 }
 
@@ -149,7 +151,10 @@ func (r *Restore) createPartitions(ctx context.Context, t *RestoredTopic, first,
 	if t.HasRecords() { // with a new ID, clients notice that the other topics have lost their records
 		topic.Identity = &extension.RestoredTopic{
 			ID: t.ID, LeaderEpoch: t.leaderEpoch, FirstPartition: int32(first), Source: t.definition.ID, Point: r.Point.ID,
-			Committed: slices.Sorted(maps.Keys(r.coordinators.committing[t.Source])),
+			Committed: slices.Sorted(maps.Keys(r.coordinators.committing[t.Source])), Parts: t.parts,
+		}
+		for _, p := range t.Partitions[first : first+count] {
+			topic.Identity.GapEnds = append(topic.Identity.GapEnds, p.GapEnd)
 		}
 	}
 	if first == 0 {
@@ -189,6 +194,13 @@ func (r *Restore) finish(ctx context.Context) error {
 		if err := r.send(ctx, extension.Restore{Finished: batch}); err != nil {
 			return fmt.Errorf("finish the restore: %w", err)
 		}
+	}
+	return nil
+}
+
+func (r *Restore) adviseOnState(ctx context.Context) error {
+	if !r.o.Renames() {
+		r.StateAdvice = applications.StateAdvice(ctx, r.client, slices.Collect(maps.Keys(r.topicsByName())))
 	}
 	return nil
 }

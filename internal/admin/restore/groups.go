@@ -127,7 +127,7 @@ func (r *Restore) restoreOffset(o offset, t *RestoredTopic) {
 		r.doubt(o.group, "it reads %s, which is not restored as it was at the restore point", t.Topic)
 	}
 	if o.at > p.End {
-		// The group would be out of range, or later skip the new records that reuse those offsets.
+		// In a copy, the group would be out of range. A client that checks epochs would also report a truncation.
 		r.Lowered = append(r.Lowered,
 			extension.LoweredOffset{Group: o.group, Topic: o.Topic, Partition: o.Partition, From: o.at, To: p.End})
 		o.at, o.leaderEpoch = p.End, p.lastEpoch

@@ -20,6 +20,8 @@ const (
 	// epochStep is the least distance from the last recorded leader epoch to the first restored one. Clients ignore
 	// metadata with a lower epoch than they have seen, and the old cluster may have elected leaders after its last upload.
 	epochStep = 100_000
+	// stepsPerRestore is by how many epochSteps a restore raises the leader epoch, which it also rounds down to a step.
+	stepsPerRestore = 2
 	// storeRequests is the number of concurrent requests to the store.
 	storeRequests = 16
 )
@@ -30,6 +32,9 @@ type RestoredPartition struct {
 	Start     int64 `json:"startOffset"`
 	End       int64 `json:"endOffset"`
 	Bytes     int64 `json:"bytes"`
+	// GapEnd is the lowest offset that a new record gets (P20). It is 0 for a copy under a new name, which continues at End, and
+	// for a partition that an earlier run has created.
+	GapEnd int64 `json:"gapEnd,omitempty"`
 	// Exact is set if the partition has just the records that it had at the point.
 	Exact bool `json:"exact"`
 	// Holes has the offsets whose records were given up.
@@ -49,6 +54,9 @@ type RestoredPartition struct {
 
 // readManifests sets the partitions' offsets, their damage and the topics' first leader epochs.
 func (r *Restore) readManifests(ctx context.Context) error {
+	if r.o.Ranges != nil {
+		return r.planParts(ctx)
+	}
 	readers, ctx := errgroup.WithContext(ctx)
 	readers.SetLimit(storeRequests)
 	stored := slices.DeleteFunc(slices.Clone(r.Topics), func(t *RestoredTopic) bool { return !t.HasRecords() })
@@ -274,7 +282,7 @@ func (r *Restore) firstLeaderEpoch(t *RestoredTopic) int32 {
 	for _, p := range r.existing[t.Topic].Partitions {
 		highest = max(highest, p.LeaderEpoch)
 	}
-	return (highest/epochStep + 2) * epochStep
+	return (highest/epochStep + stepsPerRestore) * epochStep
 }
 
 // Latest describes what a restore of the latest restore point would bring back besides records.

@@ -39,6 +39,9 @@ type Options struct {
 	// As is a new name for the only topic in Topics. Without a point, a time or groups, that copy has every record that the
 	// store has now. Suffix is appended to the name of each topic.
 	As, Suffix string
+	// Ranges, unless it is nil, has the only offsets to restore, from whichever restore points have them. It needs a new name,
+	// and excludes a point, a time and groups.
+	Ranges map[kafka.TopicPartition]extension.OffsetRange
 	// Replace allows a copy to take the place of the topic that has its name, which becomes a deleted topic.
 	Replace bool
 	// WithoutUndo replaces topics without taking a restore point first.
@@ -99,6 +102,8 @@ type Restore struct {
 	// UndoPoint is the ID of the restore point that Run took before it replaced topics.
 	UndoPoint string   `json:"undoPoint,omitempty"`
 	Warnings  []string `json:"warnings"`
+	// StateAdvice is set by Run if applications must discard their local state.
+	StateAdvice string `json:"stateAdvice,omitempty"`
 	// Failed has the settings, quotas and events that Run could not restore, which did not stop the rest.
 	Failed []error `json:"-"`
 
@@ -147,6 +152,7 @@ func planOnce(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o Opt
 		r.chooseTopics,
 		ofStore(r.readManifests),
 		r.checkNotEmptied,
+		ofStore(r.planGaps),
 		ofStore(r.replayCoordinators),
 		r.planGroups,
 		r.planSettings,

@@ -106,6 +106,9 @@ func (r *Restore) choosePoint(ctx context.Context) error {
 
 // choosePointID returns the ID of the point to restore, or "" for the last uploads.
 func (r *Restore) choosePointID(ctx context.Context) (string, error) {
+	if r.o.Ranges != nil {
+		return "", nil // each part has a point of its own
+	}
 	if r.o.Point != "" {
 		return pointNamed(r.points, r.o.Point)
 	}

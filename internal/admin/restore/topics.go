@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
@@ -41,9 +42,13 @@ type RestoredTopic struct {
 
 	definition  tier.TopicDefinition // in the backup
 	configs     map[string]string
-	leaderEpoch int32 // the first one after the restore
-	created     int   // the number of partitions that an earlier run has created
+	leaderEpoch int32                    // the first one after the restore
+	parts       []extension.RestoredPart // with Options.Ranges
+	created     int                      // the number of partitions that an earlier run has created
 }
+
+// Settings returns the settings with which the restore creates the topic. The caller must not modify them.
+func (t *RestoredTopic) Settings() map[string]string { return t.configs }
 
 // HasRecords reports whether the store has the topic's records. Otherwise it is created empty.
 func (t *RestoredTopic) HasRecords() bool { return t.Tiered || t.Downloaded }

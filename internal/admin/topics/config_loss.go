@@ -19,6 +19,8 @@ import (
 	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // ConfigLossIsFinal tells a user what becomes of the records that a setting deletes.
@@ -57,7 +59,10 @@ func (l ConfigLoss) String() string {
 // deletingSettings are the topic settings that can delete records.
 var deletingSettings = []string{
 	"cleanup.policy", "min.compaction.lag.ms", "remote.storage.enable", "retention.bytes", "retention.ms", backupRetention,
+	readerWait,
 }
+
+const readerWait = "retention.reader.wait.ms"
 
 // backupRetention is the name of both the topic setting and its default.
 const backupRetention = "remote.log.backup.retention.ms"
@@ -364,6 +369,17 @@ func newDeletionRules(before, after map[string]string) (rules []deletionRule) {
 			cause = fmt.Sprintf("retention.ms=%d keeps records for less than a second", age)
 		}
 		rules = append(rules, deletionRule{byAge, age, cause})
+	}
+	if age := limitOf(after, "delete", "retention.ms"); age != noLimit {
+		waitOf := func(settings map[string]string) int64 {
+			return extension.ReaderWaitMs(admin.ParseOr(settings[readerWait], -1), age)
+		}
+		if wait := waitOf(after); wait < waitOf(before) {
+			limit := saturate.Add(age, wait)
+			cause := fmt.Sprintf("%s=%d deletes records that are older than %s, even if an application has not read them", readerWait,
+				wait, humanize.Millis(limit))
+			rules = append(rules, deletionRule{byAge, limit, cause})
+		}
 	}
 	if size, isLower := lowered("delete", "retention.bytes"); isLower {
 		cause := fmt.Sprintf("retention.bytes=%d keeps about the newest %s of each partition", size, humanize.Bytes(size))

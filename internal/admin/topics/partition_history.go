@@ -88,7 +88,7 @@ func DescribeHistory(ctx context.Context, client *kgo.Client, at kafka.TopicPart
 		case events.UncleanElection:
 			h.epoch(events.Decode[events.UncleanElectionInfo](e).LeaderEpoch).Unclean = true
 			fallthrough
-		case events.ISRChange, events.Recovery, events.Truncation, events.LogStart, events.Disk, events.Admin, events.Mirror:
+		case events.ISRChange, events.Recovery, events.Truncation, events.Gap, events.LogStart, events.Disk, events.Admin, events.Mirror:
 			h.Events = append(h.Events, e)
 		}
 	}

@@ -60,6 +60,8 @@ type Topic struct {
 	MinISR     int         `json:"minInSyncReplicas"`
 	Partitions []Partition `json:"partitions"`
 	Configs    []Config    `json:"configs"`
+	// RetentionWaits has the readers for which records are kept beyond retention.ms. Describe leaves it unset.
+	RetentionWaits []extension.RetentionWait `json:"retentionWaits,omitempty"`
 	// Missing lists why the result is incomplete.
 	Missing []error `json:"-"`
 }

@@ -137,7 +137,15 @@ func RestorableUntil(ctx context.Context, broker kmsg.Requestor) (map[kafka.UUID
 // AwaitUndeleted. It needs CREATE on the topic, and ALTER on the cluster unless the client has created or deleted the topic.
 func Undelete(ctx context.Context, client *kgo.Client, t DeletedTopic, newName string) error {
 	what := "undelete topic " + t.Topic
-	_, err := call.UndeleteTopic.Send(ctx, client, extension.Undelete{Name: t.Topic, ID: t.TopicID, As: newName})
+	req := extension.Undelete{Name: t.Topic, ID: t.TopicID, As: newName}
+	if newName == "" {
+		namesakes, err := ListDeleted(ctx, client, t.Topic)
+		if err != nil {
+			return err
+		}
+		req.GapEnds = t.gapEnds(namesakes.Topics)
+	}
+	_, err := call.UndeleteTopic.Send(ctx, client, req)
 	t.Topic = cmp.Or(newName, t.Topic)
 	if err == nil {
 		return nil
@@ -151,6 +159,25 @@ func Undelete(ctx context.Context, client *kgo.Client, t DeletedTopic, newName s
 	}
 	return fmt.Errorf("%s: %w: another topic has the name %s; choose a free name with --as", what,
 		admin.ErrorName{Err: kerr.TopicAlreadyExists}, t.Topic)
+}
+
+// gapEnds returns the offsets at which the partitions of t must continue, as in extension.Undelete. An application can have
+// stored a position in a later topic of the same name. If that position is beyond the end of t, the application would skip the
+// next records (P20).
+func (t DeletedTopic) gapEnds(namesakes []DeletedTopic) (ends []int64) {
+	for _, other := range namesakes {
+		for partition := range t.Partitions {
+			used := other.highWatermarks[partition]
+			if other.DeletedAt <= t.DeletedAt || used <= t.highWatermarks[partition] {
+				continue
+			}
+			if ends == nil {
+				ends = make([]int64, t.Partitions)
+			}
+			ends[partition] = max(ends[partition], used+extension.MinGap)
+		}
+	}
+	return ends
 }
 
 // UnrestoredPartition is a partition of an undeleted topic whose committed records cannot all be read.

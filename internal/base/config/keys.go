@@ -302,6 +302,7 @@ var (
 	TopicCompressionZstdLevel                 = numberKey[OfTopic]("compression.zstd.level")
 	TopicDeleteRetentionMs                    = numberKey[OfTopic]("delete.retention.ms")
 	TopicErrorsDeadletterqueueGroupEnable     = boolKey[OfTopic]("errors.deadletterqueue.group.enable")
+	TopicRetentionReaderWaitMs                = numberKey[OfTopic]("retention.reader.wait.ms")
 	TopicDeletionProtectionEnable             = boolKey[OfTopic]("deletion.protection.enable")
 	TopicFileDeleteDelayMs                    = numberKey[OfTopic]("file.delete.delay.ms")
 	TopicFlushMessages                        = numberKey[OfTopic]("flush.messages")

@@ -98,6 +98,9 @@ var topicDefs = []Def{
 	{Name: "retention.ms", Type: Long, Default: new("604800000"), Check: atLeast(-1),
 		Alternates: []Alternate{{"log.retention.ms", 1}, {"log.retention.minutes", 60000}, {"log.retention.hours", 3600000}},
 		Doc:        "How long records are kept; -1 sets no limit."},
+	{Name: "retention.reader.wait.ms", Type: Long, Default: new("-1"), Check: atLeast(-1), OnlyIfSet: true,
+		Doc: "Stele only: how much longer than retention.ms a record is kept while a declared application has not read it. " +
+			"-1 stands for the value of retention.ms, and with 0 retention never waits."},
 	{Name: "segment.bytes", Type: Int, Default: new("1073741824"), Check: atLeast(1048576), Alternates: synonym("log.segment.bytes"),
 		Doc: "Size at which a segment is rolled."},
 	{Name: "segment.index.bytes", Type: Int, Default: new("10485760"), Check: atLeast(4), Alternates: synonym("log.index.size.max.bytes"),

@@ -26,6 +26,9 @@ take the place of the present topics, and the groups that read them go back too;
 takes a restore point, and prints how to return to it. --group also takes a group back in its other
 topics, so that its application writes the restored topics again. Stop those applications first.
 
+--missed-by restores just the records that were deleted before a group had read them, and those that
+it has then passed over. They go into the topic TOPIC.missed-by-GROUP, and nothing else changes.
+
 If a restore is interrupted, run it again. On a secured cluster, run it as a super user.
 
 `
@@ -37,6 +40,7 @@ type restoreCommand struct {
 	options        restore.Options
 	all            bool
 	until, topicID string
+	missedBy       string
 	confirm        command.Confirmation
 	// previewed is the plan that the operator has confirmed, or nil.
 	previewed *restore.Restore
@@ -54,6 +58,7 @@ func newBackupRestore(e *command.Env) *cobra.Command {
   stele backup restore --all --until 2026-03-01T09:30:00Z
   stele backup restore --all --rehearse --replication-factor 1
   stele backup restore orders --as orders-before --until 2h
+  stele backup restore orders --missed-by billing
   stele backup restore ledger --group bank --replace --until before-release-42`,
 		Args:    cobra.ArbitraryArgs,
 		PreRunE: c.parse,
@@ -68,6 +73,7 @@ func newBackupRestore(e *command.Env) *cobra.Command {
 	flags.StringArrayVar(&o.Groups, "group", nil, "a group to take back in all of its topics; may be repeated")
 	flags.StringVar(&o.As, "as", "", "restore the topic under this name; without --until, with all that the store has")
 	flags.StringVar(&o.Suffix, "suffix", "", "restore each topic under its name with this ending")
+	flags.StringVar(&c.missedBy, "missed-by", "", "restore only the records that this group has missed, under a new name")
 	flags.StringVar(&c.topicID, "topic-id", "", "the ID of the topic, if the store has several of that name")
 	flags.BoolVar(&o.Rehearse, "rehearse", false, "restore into a cluster that only reads the store")
 	flags.Int16VarP(&o.ReplicationFactor, "replication-factor", "r", 0, "replicas per partition (default: as before)")
@@ -116,6 +122,8 @@ func (c *restoreCommand) checkCombination() error {
 		return command.Usagef("pass only one of --as, --suffix, --replace and --rehearse")
 	case (c.all || o.Rehearse) && (o.Suffix != "" || len(o.Groups) > 0):
 		return command.Usagef("--suffix and --group apply to named topics in a running cluster")
+	case c.missedBy != "" && (c.all || o.Replace || o.Rehearse || c.until != "" || c.topicID != "" || len(o.Groups) > 0):
+		return command.Usagef("--missed-by needs the names of topics, and allows only --as or --suffix to choose the new names")
 	case !c.all && len(o.WithoutRecords) > 0:
 		return command.Usagef("--without-records needs --all")
 	}
@@ -157,6 +165,11 @@ func (c *restoreCommand) run(cmd *cobra.Command, _ []string) error {
 	if c.previewed != nil {
 		o.Point = c.previewed.Point.ID // a later point may have been taken while the question was open
 	}
+	if c.missedBy != "" {
+		if err := c.selectMissed(cmd.Context(), client, &o); err != nil {
+			return dialer.Explain(err)
+		}
+	}
 	plan, err := restore.Plan(cmd.Context(), client, bucket, o)
 	if err != nil {
 		return dialer.Explain(err)
@@ -180,5 +193,9 @@ func (c *restoreCommand) run(cmd *cobra.Command, _ []string) error {
 		return fmt.Errorf("the restore is incomplete and can be run again: %w", err)
 	}
 	c.Incomplete(plan.Failed...)
-	return showRestore(c.Env, plan, o, false)
+	if err := showRestore(c.Env, plan, o, false); err != nil || c.missedBy == "" {
+		return err
+	}
+	c.printHowToRead(cmd.Context(), client, plan)
+	return nil
 }

@@ -38,6 +38,7 @@ func showRestore(e *command.Env, r *restore.Restore, o restore.Options, dryRun b
 	}{r, dryRun}, t); err != nil {
 		return err
 	}
+	e.PrintGaps(restoredGaps(r.Topics))
 	printRestoredGroups(e, r, o)
 	printRestoredRetention(e, r.Topics)
 	if !o.Copies() {
@@ -64,6 +65,16 @@ func printRestoreVerdict(e *command.Env, r *restore.Restore, o restore.Options, 
 		verb = "The backup lacks what is needed to restore"
 	} else if dryRun {
 		verb = "This would restore"
+	}
+	if o.Ranges != nil {
+		var offsets int64
+		for _, topic := range r.Topics {
+			for _, p := range topic.Partitions {
+				offsets += p.End - p.Start
+			}
+		}
+		e.PrintLine("%s the missed records, at %s.", verb, humanize.Plural(int(offsets), "offset"))
+		return
 	}
 	what := humanize.Plural(len(r.Topics), "topic") + " and " + humanize.Plural(len(r.Groups), "group")
 	if r.Point.ID == "" || r.Point.WithoutBackup {
@@ -145,6 +156,15 @@ func restoredTopics(topics []*restore.RestoredTopic) command.Table {
 		t.Add(topic.Topic, len(topic.Partitions), humanize.Bytes(size), restoreNote(topic))
 	}
 	return t
+}
+
+func restoredGaps(topics []*restore.RestoredTopic) (gaps []command.Gap) {
+	for _, topic := range topics {
+		for _, p := range topic.Partitions {
+			gaps = append(gaps, command.Gap{Topic: topic.Topic, Partition: p.Partition, From: p.End, To: p.GapEnd})
+		}
+	}
+	return gaps
 }
 
 func printRestoredGroups(e *command.Env, r *restore.Restore, o restore.Options) {
@@ -244,8 +264,8 @@ func printStepsAfterRestore(e *command.Env, r *restore.Restore, o restore.Option
 			"Take one now:")
 		e.PrintLine("  stele backup create after-restore-%x", r.Topics[0].ID[:4]) // the random ID makes the name unique
 	}
-	if slices.ContainsFunc(r.Topics, func(t *restore.RestoredTopic) bool { return strings.HasSuffix(t.Topic, "-changelog") }) {
-		e.PrintLine("Delete the state directory of each Kafka Streams application before you start it.")
+	if r.StateAdvice != "" {
+		e.PrintLine("%s", r.StateAdvice)
 	}
 	isResumed := slices.ContainsFunc(r.Topics, func(t *restore.RestoredTopic) bool { return t.Exists && t.HasRecords() })
 	switch {

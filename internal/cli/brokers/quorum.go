@@ -200,6 +200,11 @@ func showRecovery(e *command.Env, plan *quorumrecovery.Plan, backup string) erro
 		plan.NextProducerID)
 	e.PrintLine("partitions: %d recovered, %d empty, %d offline, %d out of sync; --output json lists them",
 		states[quorumrecovery.Recovered], states[quorumrecovery.Empty], states[quorumrecovery.Offline], states[quorumrecovery.OutOfSync])
+	var gaps []command.Gap
+	for _, p := range plan.Partitions {
+		gaps = append(gaps, command.Gap{Topic: p.Topic, Partition: p.Partition, From: max(p.EndOffset, 0), To: p.GapEnd})
+	}
+	e.PrintGaps(gaps)
 	for _, warning := range plan.Warnings {
 		e.PrintLine("warning: %s", warning)
 	}

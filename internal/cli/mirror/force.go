@@ -100,6 +100,7 @@ func showForced(e *command.Env, link string, promoted mirror.ForcedPromotion) er
 		e.PrintLine("`stele mirror status %s` shows all that was lost once the source responds.", link)
 		err = e.ShowFirstRows(ends)
 		e.PrintFirstLines(slices.Concat(unmirroredNotes(promoted.Unmirrored), aborted))
+		printForcedGaps(e, promoted)
 		printForcedGroups(e, promoted)
 		e.PrintFindings(pending)
 	}
@@ -135,6 +136,17 @@ func printForcedVerdict(e *command.Env, link string, promoted mirror.ForcedPromo
 	if len(promoted.Discarded) > 0 {
 		e.PrintLine("Removed %s that came after the point; `stele discarded list` shows their copies.",
 			countOffsets(promoted.Discarded))
+	}
+}
+
+func printForcedGaps(e *command.Env, promoted mirror.ForcedPromotion) {
+	var gaps []command.Gap
+	for _, r := range promoted.Gaps {
+		gaps = append(gaps, command.Gap(r))
+	}
+	e.PrintGaps(gaps)
+	if promoted.StateAdvice != "" {
+		e.PrintLine("%s", promoted.StateAdvice)
 	}
 }
 

@@ -107,7 +107,11 @@ func elect(ctx context.Context, e *command.Env, client *kgo.Client, partitions m
 	if results == nil {
 		return failures
 	}
-	if err := showElections(e, results); err != nil || failures == nil {
+	err := showElections(e, results)
+	if unclean {
+		printAfterUnclean(ctx, e, client, results)
+	}
+	if err != nil || failures == nil {
 		return err
 	}
 	// A broker that is down fails the election of every partition that prefers it, with one line for each.

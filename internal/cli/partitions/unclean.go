@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -65,12 +66,30 @@ func electLeaderless(
 	if err := showUncleanElections(e, elections, dryRun); err != nil {
 		return err
 	}
+	printAfterUnclean(ctx, e, client, results)
 	failed := slices.DeleteFunc(elections, func(u uncleanElection) bool { return u.Message == "" })
 	if len(failed) > 0 {
 		return fmt.Errorf("no leader was elected for %s; the first is %s-%d: %s",
 			humanize.Plural(len(failed), "partition"), failed[0].Topic, failed[0].Partition, failed[0].Message)
 	}
 	return err
+}
+
+// printAfterUnclean says what the unclean elections among results mean for the applications.
+func printAfterUnclean(ctx context.Context, e *command.Env, client *kgo.Client, results []topics.ElectionResult) {
+	var elected []string
+	for _, r := range results {
+		if r.Outcome == "elected" {
+			elected = append(elected, r.Topic)
+		}
+	}
+	if len(elected) == 0 {
+		return
+	}
+	e.PrintLine("Where records may be lost, new records follow a gap in the offsets; `stele events --kind gap` shows it.")
+	if advice := applications.StateAdvice(ctx, client, elected); advice != "" {
+		e.PrintLine("%s", advice)
+	}
 }
 
 func showUncleanElections(e *command.Env, elections []uncleanElection, dryRun bool) error {

@@ -158,6 +158,9 @@ func printTopicSettings(e *command.Env, view topics.Topic) {
 	for _, c := range view.Configs {
 		e.PrintLine("  %s=%s", c.Name, c.Value)
 	}
+	for _, wait := range view.RetentionWaits {
+		e.PrintLine("  Retention waits: %s.", wait.Describe())
+	}
 }
 
 // showPartitions prints a row for each partition, and what those without a leader are waiting for.

@@ -200,12 +200,13 @@ counted. --verbose and --output json list all.`,
 						return err
 					}
 				}
-				views := []topics.Topic{}
+				views, waits := []topics.Topic{}, topics.RetentionWaits(ctx, client)
 				for _, topic := range topicNames {
 					view, err := topics.Describe(ctx, client, topic)
 					if err != nil {
 						return err
 					}
+					view.RetentionWaits = waits[topic]
 					view.Partitions = slices.DeleteFunc(view.Partitions, func(p topics.Partition) bool {
 						return !filter.Matches(&p, view.MinISR)
 					})

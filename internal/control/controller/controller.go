@@ -15,6 +15,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/clock"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/invariant"
@@ -37,6 +38,8 @@ type Options struct {
 	Rand *rand.Rand
 	// KRaftVersion is the level of kraft.version in the control records of a log that was taken over from Kafka.
 	KRaftVersion int16
+	// Clocks corrects the time for the grace period of deleted topics. It may be nil.
+	Clocks *clock.Majority
 }
 
 // Controller is the cluster's state machine. See the package comment.

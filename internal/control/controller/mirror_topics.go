@@ -131,7 +131,7 @@ func (o *mirrorOp) changeTopic(
 		}
 		o.note(events.MirrorPromoted, note)
 	}
-	o.setState(topic, changed, changed.Promotion.LeaderEpoch)
+	o.setStateWithGaps(topic, changed, changed.Promotion.LeaderEpoch, target.GapEnds)
 	return nil
 }
 
@@ -181,6 +181,11 @@ func (o *mirrorOp) newPromotion(topic *metadata.Topic, forced bool) extension.Mi
 // which is at least minEpoch. The brokers then handle the change like an election, and it fences requests of the old
 // role.
 func (o *mirrorOp) setState(topic *metadata.Topic, next *metadata.MirroredTopic, minEpoch int32) {
+	o.setStateWithGaps(topic, next, minEpoch, nil)
+}
+
+// setStateWithGaps is setState for a change that may be a forced promotion. gapEnds is extension.MirrorTarget.GapEnds.
+func (o *mirrorOp) setStateWithGaps(topic *metadata.Topic, next *metadata.MirroredTopic, minEpoch int32, gapEnds []int64) {
 	previous := o.img.MirroredTopic(topic.ID)
 	o.add(next.Record())
 	changesWritability := previous.ReadOnly() != next.ReadOnly()
@@ -189,8 +194,15 @@ func (o *mirrorOp) setState(topic *metadata.Topic, next *metadata.MirroredTopic,
 		return
 	}
 	recs := make([]metadata.Record, 0, topic.NumPartitions())
-	for _, p := range topic.Partitions().All() {
-		rec := inLeaderEpoch(topic.ID, p, max(minEpoch, p.LeaderEpoch+1))
+	for id, p := range topic.Partitions().All() {
+		leaderEpoch := max(minEpoch, p.LeaderEpoch+1)
+		// A mirror has the gaps of its source, so an earlier gap of its own no longer applies.
+		var gap metadata.Gap
+		if !next.ReadOnly() && next.Promotion.Forced {
+			gap = requestedGap(gapEnds, int(id), leaderEpoch)
+			gap.LeaderEpoch = leaderEpoch // without an end, the leader estimates one
+		}
+		rec := inLeaderEpoch(topic.ID, p.WithGap(gap), leaderEpoch)
 		if mayElectUnrewound(previous, p) {
 			rec.EligibleLeaderReplicas, rec.LastKnownELR = nil, nil
 		}

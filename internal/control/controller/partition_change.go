@@ -286,6 +286,7 @@ func (b *partitionChange) elect(rec *metadata.PartitionChangeRecord) {
 		b.isr = []int32{leader}
 		b.targetELR, b.targetLast = nil, nil
 		b.recovery = metadata.Recovering
+		rec.Unknown = append(rec.Unknown, b.gapAfterLoss().Tags()...)
 	}
 	if leader != metadata.NoLeader {
 		// Without a leader, the whole list is needed for the next election.

@@ -99,6 +99,7 @@ func (o *op) replaceTopic(req *kmsg.CreateTopicsRequest, restore Restore) Result
 func restoreSourceRecords(topic string, identity extension.RestoredTopic) []metadata.Record {
 	source := metadata.RestoreSource{
 		Topic: identity.Source, LeaderEpoch: identity.LeaderEpoch, Point: identity.Point, Committed: identity.Committed,
+		Parts: identity.Parts,
 	}
 	if !source.Active() {
 		return nil
@@ -122,6 +123,7 @@ func (o *op) continueTopic(t *kmsg.CreateTopicsRequestTopic, identity extension.
 	for i, replicas := range partitions {
 		rec := o.newPartition(topic.ID, identity.FirstPartition+int32(i), replicas)
 		rec.LeaderEpoch = identity.LeaderEpoch
+		rec.Unknown = requestedGap(identity.GapEnds, i, identity.LeaderEpoch).Tags()
 		batch = append(batch, rec)
 	}
 	o.add(batch...)
@@ -158,6 +160,9 @@ func (o *op) checkStoredCredential(rec *metadata.UserScramCredentialRecord) *Err
 func (o *op) checkIdentity(identity extension.RestoredTopic) *Error {
 	if other, taken := o.img.TopicByID(identity.ID); taken {
 		return errorf(ErrInvalidRequest, "topic %s already has the id %s", other.Name, identity.ID)
+	}
+	if len(identity.Parts) > 0 && identity.Source == identity.ID {
+		return errorf(ErrInvalidRequest, "only a copy can have parts of a backup")
 	}
 	if identity.ID.Reserved() || !validEpoch(identity) {
 		return errorf(ErrInvalidRequest, "a topic cannot be restored with id %s and leader epoch %d", identity.ID,

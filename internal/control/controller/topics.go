@@ -151,8 +151,9 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]ext
 	for i, replicas := range partitions {
 		rec := o.newPartition(id, int32(i), replicas)
 		rec.LeaderEpoch = identity.LeaderEpoch
+		rec.Unknown = requestedGap(identity.GapEnds, i, identity.LeaderEpoch).Tags()
 		if len(t.ReplicaAssignment) > 0 {
-			rec.Unknown = metadata.PlacedByHand.Tags()
+			rec.Unknown = append(rec.Unknown, metadata.PlacedByHand.Tags()...)
 		}
 		batch = append(batch, rec)
 	}

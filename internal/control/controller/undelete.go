@@ -45,9 +45,12 @@ func (o *op) deletionRecord(topic *metadata.Topic) *metadata.RemoveTopicRecord {
 	if isInternal || tooLarge || !o.img.ELREnabled() || o.grace().ms == 0 {
 		return &metadata.RemoveTopicRecord{TopicID: topic.ID}
 	}
-	deletion := metadata.Deletion{Time: o.now.UnixMilli(), Offset: o.next + int64(len(o.recs)), By: o.owner}
+	deletion := metadata.Deletion{Time: o.c.opt.Clocks.Stamp(o.now).UnixMilli(), Offset: o.next + int64(len(o.recs)), By: o.owner}
 	return deletion.Record(topic.ID)
 }
+
+// agreedNow is the time of most brokers, by which the brokers also end the grace period.
+func (o *op) agreedNow() time.Time { return o.c.opt.Clocks.Agree(o.now) }
 
 // grace holds log.discarded.retention.ms and metadata.ClusterState.PurgeBefore.
 type grace struct{ ms, purgeBefore int64 }
@@ -75,7 +78,7 @@ func (o *op) forgetDeletedTopics() {
 			// The undelete was abandoned, and the brokers must again be able to give up the records for space.
 			o.add(t.ReserveRecord(0))
 		}
-		if o.grace().ended(t, o.now) {
+		if o.grace().ended(t, o.agreedNow()) {
 			expired = append(expired, t)
 		} else {
 			kept = append(kept, t)
@@ -138,7 +141,7 @@ func deletedTopicBytes(t *metadata.DeletedTopic) int64 {
 // of another topic counts as unknown.
 func (o *op) findDeleted(name string, id kafka.UUID) (*metadata.DeletedTopic, *Error) {
 	t, ok := o.img.DeletedTopics().Get(id)
-	if !ok || t.Name != name || o.grace().ended(t, o.now) {
+	if !ok || t.Name != name || o.grace().ended(t, o.agreedNow()) {
 		return nil, errorf(ErrUnknownTopicID, "no deleted topic %s with the id %s is within its grace period", name, id)
 	}
 	return t, nil
@@ -235,8 +238,12 @@ func (o *op) undelete(req extension.Undelete) *Error {
 	if t.Restore.Active() {
 		recs = append(recs, t.Restore.Record(name))
 	}
+	gapEnds := req.GapEnds
+	if o.img.MirroredTopic(id).ReadOnly() {
+		gapEnds = nil // a mirror must keep the offsets of its source
+	}
 	for _, was := range t.Partitions {
-		recs = append(recs, o.undeletedPartition(was, t.Deletion))
+		recs = append(recs, o.undeletedPartition(was, t.Deletion, gapEnds))
 	}
 	o.add(recs...)
 	return nil
@@ -261,8 +268,11 @@ func (o *op) findUndeletable(req extension.Undelete) (*metadata.DeletedTopic, *E
 	return t, nil
 }
 
-// undeletedPartition returns the record of a partition that was in the state was when its topic was deleted.
-func (o *op) undeletedPartition(was metadata.PartitionRecord, deletion metadata.Deletion) *metadata.PartitionRecord {
+// undeletedPartition returns the record of a partition that was in the state was when its topic was deleted. gapEnds is
+// as in extension.Undelete.
+func (o *op) undeletedPartition(
+	was metadata.PartitionRecord, deletion metadata.Deletion, gapEnds []int64,
+) *metadata.PartitionRecord {
 	rec := was
 	rec.Leader = metadata.NoLeader
 	rec.LeaderEpoch++
@@ -278,7 +288,11 @@ func (o *op) undeletedPartition(was metadata.PartitionRecord, deletion metadata.
 			state.IntactEpochs = append(state.IntactEpochs, b.Epoch)
 		}
 	}
-	rec.Unknown = slices.Concat(was.Placement().Tags(), state.Tags())
+	gap := was.Gap()
+	if requested := requestedGap(gapEnds, int(was.PartitionID), rec.LeaderEpoch); requested.End > gap.End {
+		gap = requested
+	}
+	rec.Unknown = slices.Concat(was.Placement().Tags(), gap.Tags(), state.Tags())
 	return &rec
 }
 

@@ -42,6 +42,9 @@ type Log struct {
 	// SyncedBy is the broker epoch of an earlier process that synced every record of this log before it acknowledged it,
 	// if the log still ends where that process left it. Otherwise it is 0.
 	SyncedBy int64
+	// Gap is how many offsets the partition may have used beyond EndOffset, judging by this replica's history, or 0 if that is
+	// unknown; see extension.EstimateGap.
+	Gap int64
 }
 
 // EarlierEpochs is the part of a log's leader epoch history that a report has room for.

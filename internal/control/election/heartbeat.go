@@ -13,7 +13,7 @@ func ToHeartbeat(reports []Report) []extension.LogReport {
 			TopicID: r.Partition.TopicID, Partition: r.Partition.Partition, LeaderEpoch: r.LeaderEpoch,
 			Broker: r.Broker, State: int8(r.State), Required: r.Required, LastEpoch: r.LastEpoch,
 			EndOffset: r.EndOffset, HighWatermark: r.HighWatermark, Earlier: r.Earlier[:],
-			SyncedBy: r.SyncedBy,
+			SyncedBy: r.SyncedBy, Gap: r.Gap,
 		}
 	}
 	return encoded
@@ -24,7 +24,7 @@ func FromHeartbeat(decoded []extension.LogReport) (reports []Report) {
 	for _, r := range decoded {
 		log := Log{
 			Broker: r.Broker, State: State(r.State), Required: r.Required, LastEpoch: r.LastEpoch,
-			EndOffset: r.EndOffset, HighWatermark: r.HighWatermark, SyncedBy: r.SyncedBy,
+			EndOffset: r.EndOffset, HighWatermark: r.HighWatermark, SyncedBy: r.SyncedBy, Gap: r.Gap,
 		}
 		log.FromLastLeader = log.State == HasLog && r.LastEpoch >= 0 && r.LastEpoch == r.LeaderEpoch-1
 		copy(log.Earlier[:], r.Earlier)

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // State is the outcome of a recovery for one partition.
@@ -39,6 +40,8 @@ type Partition struct {
 	// EndOffset is that of the leader's log, or -1 if there is none.
 	EndOffset   int64 `json:"endOffset"`
 	LeaderEpoch int32 `json:"leaderEpoch"`
+	// GapEnd is the lowest offset that a new record can get (P20). It is 0 if the partition gets no gap.
+	GapEnd int64 `json:"gapEnd,omitempty"`
 	// undecided lists the brokers that may have committed records that the leader lacks.
 	undecided []int32
 	// inSync lists the brokers that had every committed record according to the metadata, if the state is OutOfSync.
@@ -80,6 +83,7 @@ func (p *planner) topics() {
 		id := p.chooseID(name, onDisk[name])
 		p.topic(name, id, onDisk[name][id])
 	}
+	p.warnOfLocalState()
 }
 
 // deletedTopics returns the IDs of the topics that an older copy of the metadata has and the newest one lacks.
@@ -211,6 +215,14 @@ func (p *planner) topic(name string, id kafka.UUID, replicas []located) {
 			// The leader then continues at the end of the remote log, which a lost replica may have extended.
 			rec.LeaderRecoveryState = metadata.Recovering
 		}
+		gap := before.Gap
+		// Even a partition whose replicas all agree may have lost its end, because the disks may be old copies. An offline
+		// partition leads again only with its old disk, or after an unclean election.
+		if !kafka.OwnedByCluster(name) && !p.old.MirroredTopic(id).ReadOnly() && outcome.State != Offline {
+			gap = gapAfter(before, byIndex[index], rec.LeaderEpoch)
+			outcome.GapEnd = gap.End
+		}
+		rec.Unknown = append(rec.Unknown, gap.Tags()...)
 		p.add(rec)
 		p.plan.Partitions = append(p.plan.Partitions, outcome)
 		states[outcome.State] = append(states[outcome.State], index)
@@ -220,6 +232,29 @@ func (p *planner) topic(name string, id kafka.UUID, replicas []located) {
 	}
 	if indexes := states[Empty]; len(indexes) > 0 {
 		p.warn("topic %s: partition %s is on no reported disk and restarts empty", name, humanize.IDs(indexes))
+	}
+}
+
+// gapAfter returns the gap of a partition that may have lost its end. The reports have no write rates, so the first leader
+// widens the gap by its own estimate.
+func gapAfter(before *metadata.Partition, found []located, leaderEpoch int32) metadata.Gap {
+	used := before.Gap.End
+	for _, l := range found {
+		used = max(used, l.EndOffset)
+	}
+	return metadata.Gap{LeaderEpoch: leaderEpoch, End: used + extension.MinGap}
+}
+
+// warnOfLocalState names the applications whose local state may include lost records.
+func (p *planner) warnOfLocalState() {
+	var topics []string
+	for _, partition := range p.plan.Partitions {
+		if partition.GapEnd > 0 {
+			topics = append(topics, partition.Topic)
+		}
+	}
+	if advice := p.old.Applications().StateAdvice(topics); advice != "" {
+		p.warn("before the applications start, %s", advice)
 	}
 }
 

@@ -71,11 +71,14 @@ func (s *Shard) expire(now time.Time, id string, fx *Effects) {
 	} else if streams.hasMembers() {
 		policy = expiryPolicy{exempt: subscription{readBy: streams.subscribes}, since: -1}
 	}
+	application, agreed := s.image.Applications().OfGroup(id), s.config.Clocks.Agree(now)
 	allGone := true
 	for _, tp := range s.partitionsOf(id) {
 		entry, stored := s.replicated.offset(id, tp)
-		if s.replicated.isOpen(id, tp) || !stored || s.keepsCopy(now, tp.Topic, entry.OffsetCommitValue) ||
-			!policy.expired(now, tp.Topic, entry.OffsetCommitValue, s.config.OffsetsRetention) {
+		// Retention waits at the offset of a declared reader, and the reader must still have that offset when it returns (P21).
+		isNeeded := application != nil && application.HoldsRecords(tp.Topic)
+		if s.replicated.isOpen(id, tp) || !stored || isNeeded || s.keepsCopy(agreed, tp.Topic, entry.OffsetCommitValue) ||
+			!policy.expired(agreed, tp.Topic, entry.OffsetCommitValue, s.config.OffsetsRetention) {
 			allGone = false
 			continue
 		}

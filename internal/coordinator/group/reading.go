@@ -13,8 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
-// This file says which partitions a group should read, for the measure of lag. Nothing here affects other responses or
-// records.
+// This file says which partitions a group should read, for the measure of lag and for retention.
 
 // Reading returns how the partitions that a consumer group should read differ from those with committed offsets.
 //
@@ -178,10 +177,7 @@ type Position struct {
 
 // Positions returns the positions of as many whole groups as fit into limit, and the number of omitted positions.
 func (s *Shard) Positions(now time.Time, limit int) (positions []Position, omitted int) {
-	ids := slices.Concat(sortedKeys(s.replicated.offsets), sortedKeys(s.replicated.groups.Newest()),
-		sortedKeys(s.replicated.consumers), sortedKeys(s.replicated.streams))
-	slices.Sort(ids)
-	for _, id := range slices.Compact(ids) {
+	for _, id := range s.readingGroups() {
 		// Once the result is full, the remaining groups cost only a pass over their committed offsets.
 		ofGroup := s.positionsOf(now, id, min(limit-len(positions)-omitted, extension.MaxUncommitted))
 		if len(positions)+len(ofGroup) > limit {
@@ -191,6 +187,39 @@ func (s *Shard) Positions(now time.Time, limit int) (positions []Position, omitt
 		positions = append(positions, ofGroup...)
 	}
 	return positions, omitted
+}
+
+// ReaderPositions returns the positions for which retention waits (P21). A partition without a commit is absent.
+func (s *Shard) ReaderPositions(now time.Time) (all []extension.GroupPositions) {
+	for _, id := range s.readingGroups() {
+		application := s.image.Applications().OfGroup(id)
+		if application == nil {
+			continue
+		}
+		byTopic := map[string]map[int32]int64{}
+		for _, p := range s.positionsOf(now, id, extension.MaxUncommitted) {
+			if byTopic[p.Topic] == nil {
+				byTopic[p.Topic] = map[int32]int64{}
+			}
+			if p.Offset >= 0 {
+				byTopic[p.Topic][p.Partition] = p.Offset
+			}
+		}
+		for _, topic := range slices.Sorted(maps.Keys(byTopic)) {
+			if application.HoldsRecords(topic) {
+				all = append(all, extension.GroupPositions{Group: id, Topic: topic, Offsets: byTopic[topic]})
+			}
+		}
+	}
+	return all
+}
+
+// readingGroups returns the groups that have offsets or may have members, sorted.
+func (s *Shard) readingGroups() []string {
+	ids := slices.Concat(sortedKeys(s.replicated.offsets), sortedKeys(s.replicated.groups.Newest()),
+		sortedKeys(s.replicated.consumers), sortedKeys(s.replicated.streams))
+	slices.Sort(ids)
+	return slices.Compact(ids)
 }
 
 func (s *Shard) positionsOf(now time.Time, group string, maxUncommitted int) (positions []Position) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/clock"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -61,6 +62,9 @@ type Config struct {
 
 	// NewUUID returns the random part of a member id, in the form 8-4-4-4-12.
 	NewUUID func() string
+
+	// Clocks corrects the time by which offsets expire. It may be nil.
+	Clocks *clock.Majority
 }
 
 // defaults is read from the table of settings once, because withDefaults is called for every heartbeat.

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -152,6 +153,20 @@ func (s *Shard) States() map[Key]*State {
 		states[key] = state.State
 	}
 	return states
+}
+
+// ReaderPositions returns the start offsets for which retention waits (P21), with one entry for each share partition.
+func (s *Shard) ReaderPositions() (all []extension.GroupPositions) {
+	for key, state := range s.States() {
+		application := s.image.Applications().OfGroup(key.Group)
+		topic, exists := s.image.TopicByID(key.TopicID)
+		if exists && application != nil && application.HoldsRecords(topic.Name) {
+			all = append(all, extension.GroupPositions{
+				Group: key.Group, Topic: topic.Name, Offsets: map[int32]int64{key.Partition: state.StartOffset},
+			})
+		}
+	}
+	return all
 }
 
 // ReplayEndTxn ignores a transaction marker; the topic has no transactions.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/clock"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -34,6 +35,9 @@ type Config struct {
 	// ActiveMemory bounds the open transactions and their partitions; nil: no bound. It is separate from Memory, so
 	// that existing producers keep working while new ids are rejected.
 	ActiveMemory *timeline.Memory
+
+	// Clocks corrects the time by which transactional ids expire. It may be nil.
+	Clocks *clock.Majority
 }
 
 // defaults is read from the table of settings once, because withDefaults is called for every InitProducerId.
@@ -260,7 +264,7 @@ func (s *Shard) abortOverdue(now time.Time) Effects {
 
 // expire removes ids that have been unused for IDExpiration.
 func (s *Shard) expire(now time.Time) Effects {
-	deadline := now.Add(-s.config.IDExpiration).UnixMilli()
+	deadline := s.config.Clocks.Agree(now).Add(-s.config.IDExpiration).UnixMilli()
 	fx, more := s.removeSome(s.idleIDs(func(_ string, e *entry) bool { return e.lastUpdate <= deadline }))
 	if more {
 		s.nextExpiry = now.Add(min(removalPause, s.config.ExpiryInterval))

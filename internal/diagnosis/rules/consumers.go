@@ -72,7 +72,8 @@ func (s *Snapshot) warningAge(group string, limit time.Duration) time.Duration {
 
 // risk returns the setting that will soon delete unconsumed records of a partition, or "". size is that of its log.
 func (s *Snapshot) risk(group string, p *groups.PartitionLag, size int64) string {
-	if _, expires := s.RiskAge(p.Topic); expires {
+	// For a declared reader, checkRetentionWaits tells when the wait begins.
+	if _, expires := s.RiskAge(p.Topic); expires && !s.retentionWaitsFor(group, p.Topic) {
 		nextIsOld := recordAge(p) > s.warningAge(group, saturate.Millis(s.setting(p.Topic, "retention.ms")))
 		if nextIsOld || (!p.Exact && s.hasExpiringOffsets(p)) {
 			return "retention.ms"
@@ -101,8 +102,7 @@ func (s *Snapshot) hasExpiringOffsets(p *groups.PartitionLag) bool {
 		spared = p.HighWatermark
 	}
 	// Without the time of the next record, a single offset may be a transaction marker.
-	next := p.HighWatermark - p.Lag
-	return next+1 < spared
+	return p.Next()+1 < spared
 }
 
 // logSizes returns the size of each partition's largest replica, or of its remote log if that is larger.
@@ -125,7 +125,7 @@ func (s *Snapshot) logSizes() map[kafka.TopicPartition]int64 {
 // checkRetention reports, for each group, the unconsumed records that were deleted and those at risk. The start offsets of a
 // share group count as its committed offsets. skipped has the partitions whose deleted records another finding reports.
 func (s *Snapshot) checkRetention(skipped map[groupPartition]bool) (found []Finding) {
-	sizes := s.logSizes()
+	sizes, history := s.logSizes(), s.GroupHistory()
 	for _, g := range s.Groups {
 		application := s.Declared.Applications.OfGroup(g.Group)
 		if s.UnusedGroups[g.Group] || (application != nil && application.TemporaryGroups) {
@@ -135,7 +135,10 @@ func (s *Snapshot) checkRetention(skipped map[groupPartition]bool) (found []Find
 		partitions := slices.DeleteFunc(slices.Clone(g.Partitions), func(p groups.PartitionLag) bool {
 			return p.Ignored || skipped[groupPartition{g.Group, p.TopicPartition()}] || s.isMirror(p.Topic)
 		})
-		ofGroup := expired(&g, partitions)
+		ofGroup := expired(&g, partitions, history)
+		for i := range ofGroup {
+			s.offerMissedRecords(&ofGroup[i], g.Group)
+		}
 		for _, ofTopic := range humanize.GroupBy(partitions, func(p groups.PartitionLag) string { return p.Topic }) {
 			ofGroup = append(ofGroup, s.atRisk(&g, ofTopic, sizes)...)
 		}
@@ -153,19 +156,22 @@ func (s *Snapshot) checkRetention(skipped map[groupPartition]bool) (found []Find
 	return fewestOfEachCheck(append(found, s.expiredOffsets()...))
 }
 
-func expired(g *groups.GroupLag, partitions []groups.PartitionLag) []Finding {
+const explainsCause = "; this command shows the cause"
+
+func expired(g *groups.GroupLag, partitions []groups.PartitionLag, history *History) []Finding {
 	f := Finding{Check: RecordsExpired, Severity: Warning, Fix: "stele group explain " + operand(g.Group)}
 	var lost int64
 	for _, p := range partitions {
 		// A client that has read everything may have committed the offset of the last transaction marker.
-		mayBeMarker := p.Deleted() == 1
-		if p.Deleted() == 0 || (mayBeMarker && p.LogStart == p.HighWatermark) {
+		deleted := history.recordsIn(p.TopicPartition(), p.LogStart-p.Deleted(), p.LogStart)
+		mayBeMarker := deleted == 1
+		if deleted == 0 || (mayBeMarker && p.LogStart == p.HighWatermark) {
 			continue
 		}
 		if !mayBeMarker {
 			f.Severity = Critical
 		}
-		lost += p.Deleted()
+		lost += deleted
 		f.Partitions = append(f.Partitions, p.TopicPartition())
 		f.Evidence = append(f.Evidence, fmt.Sprintf("%s (%s) has committed %d in %s, which starts at %d", g.Group, g.State,
 			p.CommittedOffset, p.TopicPartition(), p.LogStart))
@@ -175,7 +181,7 @@ func expired(g *groups.GroupLag, partitions []groups.PartitionLag) []Finding {
 	}
 	f.Summary = fmt.Sprintf("group %s has lost %s of %s, deleted before it had read them", g.Group, records(lost), listOf(f.Topics()))
 	f.Advice = "start the consumers, or more records are lost: they will apply auto.offset.reset, and a share group continues " +
-		"at the log start; delete the group if it is no longer used; this command shows the cause"
+		"at the log start; delete the group if it is no longer used" + explainsCause
 	return []Finding{f}
 }
 
@@ -227,7 +233,7 @@ func (s *Snapshot) offsetsAtRisk(g *groups.GroupLag, partitions []groups.Partiti
 	limit := saturate.Duration(minutes, time.Minute)
 	f := Finding{Check: RetentionRisk, Severity: Warning, Fix: "stele group explain " + operand(g.Group)}
 	for _, p := range partitions {
-		if p.Lag > 0 {
+		if p.Lag > 0 && !s.keepsOffsets(g.Group, p.Topic) {
 			f.Partitions = append(f.Partitions, p.TopicPartition())
 		}
 	}

@@ -204,6 +204,7 @@ func (s *Snapshot) checkDiscarded() []Finding {
 	slices.Sort(f.Evidence)
 	f.Summary = fmt.Sprintf("committed records were removed from %s, and a copy is still kept",
 		humanize.Plural(len(f.Partitions), "partition"))
+	s.adviseOnState(&f)
 	return f.ifAnyNode()
 }
 
@@ -211,9 +212,8 @@ func (s *Snapshot) checkDiscarded() []Finding {
 func (s *Snapshot) checkLost() []Finding {
 	f := Finding{
 		Check: RecordsLost, Severity: Critical, Fix: "stele events --kind truncation",
-		Advice: "new records get these offsets, so write the lost ones again and check the consumers that had read " +
-			"them; more replicas or flush.messages=1 protect against a power loss; " +
-			"`stele discarded purge` ends this finding",
+		Advice: "write the lost records again, and check the consumers that had read them; more replicas or " +
+			"flush.messages=1 protect against a power loss; `stele discarded purge` ends this finding",
 	}
 	for _, b := range s.brokersWithStatus() {
 		for _, d := range b.Status.Discarded {
@@ -226,6 +226,7 @@ func (s *Snapshot) checkLost() []Finding {
 	}
 	slices.Sort(f.Evidence)
 	f.Summary = "committed records of " + humanize.Plural(len(f.Partitions), "partition") + " are lost"
+	s.adviseOnState(&f)
 	return f.ifAnyNode()
 }
 
@@ -305,4 +306,11 @@ func (s *Snapshot) checkRetentionPause() []Finding {
 		}}
 	}
 	return nil
+}
+
+// adviseOnState names the applications whose local state may include the lost records of a finding.
+func (s *Snapshot) adviseOnState(f *Finding) {
+	if advice := s.Declared.Applications.StateAdvice(f.Topics()); advice != "" {
+		f.Advice = advice + "; " + f.Advice
+	}
 }

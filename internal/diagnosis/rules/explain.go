@@ -95,6 +95,8 @@ type PartitionExplanation struct {
 	LagTime   *groups.Seconds `json:"lagSeconds"`
 	// Ignored is set if the group no longer reads the topic.
 	Ignored bool `json:"ignored,omitempty"`
+	// InGaps is the number of offsets that Lag leaves out, because they are in gaps.
+	InGaps int64 `json:"offsetsInGaps,omitempty"`
 	// UntilRetention is the minimum time until retention deletes the record at the committed offset.
 	UntilRetention *groups.Seconds `json:"untilRetentionSeconds"`
 	ProduceRate    *float64        `json:"producedPerSecond"` // records per second since the previous snapshot
@@ -167,4 +169,6 @@ type RetentionPolicy struct {
 	Tiered  bool  `json:"tiered"`
 	Ms      int64 `json:"ms"`
 	Bytes   int64 `json:"bytes"`
+	// WaitMs is how much longer than Ms retention waits for this group.
+	WaitMs int64 `json:"waitMs,omitempty"`
 }

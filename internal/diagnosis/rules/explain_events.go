@@ -114,7 +114,7 @@ func (x *Explanation) remarkOnPartition(p *PartitionExplanation) {
 			why = requested.Actor + " requested this election, which no setting prevents"
 		}
 		x.addRemark(e, fmt.Sprintf("stele partition history %s %d; %s", p.Topic, p.Partition, why),
-			"%s: broker %d was elected though it was not in sync: any records from offset %d on are lost, and their offsets are reused",
+			"%s: broker %d was elected though it was not in sync: any records from offset %d on are lost",
 			name, e.Node, events.Decode[events.UncleanElectionInfo](e).EndOffset)
 	}
 	if e := p.last(events.Recovery); e != nil && p.HighWatermark < 0 {
@@ -232,51 +232,24 @@ func (p *PartitionExplanation) diagnoseFromEvents() bool {
 		}
 		return true
 	}
-	// If the group's last event on this partition follows the election, the commit refers to the new log.
-	cut, commit := p.uncleanElectionBelow(p.CommittedOffset),
-		lastEvent(p.events, func(e *events.Event) bool { return e.Group != "" })
-	if p.CommittedEpoch >= 0 || p.CommittedOffset < p.LogStart || p.HighWatermark < 0 || cut == nil || commit == nil ||
-		commit.Time.After(cut.Time) {
-		return false
-	}
-	// Not every commit is an event: one at another offset may have been made after the election.
-	end, last := events.Decode[events.UncleanElectionInfo](cut).EndOffset,
-		events.Decode[events.EpochlessCommitInfo](commit).Offset
-	if last != p.CommittedOffset && p.CommittedOffset <= p.HighWatermark {
-		p.setFinding(FindingMaybeTruncated, "the commit has no leader epoch, and may have been made before or after a "+
-			"truncation"+p.truncationCause(p.CommittedOffset)+"; "+p.possiblySkipped(cut, end, last),
-			fmt.Sprintf("if so, go back to %d with %s; commit records or positions, not bare offsets", end, p.resetTo(end)))
-		return true
-	}
-	next := fmt.Sprintf("a consumer cannot detect this: it resumes at %d and never reads the new records %d to %d",
-		p.CommittedOffset, end, p.CommittedOffset-1)
-	if p.CommittedOffset > p.HighWatermark {
-		next = "a consumer is out of range and resets by auto.offset.reset"
-	}
-	p.setFinding(FindingTruncated, "the commit has no leader epoch, and the log was truncated below it"+
-		p.truncationCause(p.CommittedOffset)+"; "+next,
-		fmt.Sprintf("go back to %d with %s; commit records or positions, not bare offsets", end, p.resetTo(end)))
-	return true
+	return p.diagnoseGap()
 }
 
-// possiblySkipped says which new records a consumer without epochs may have missed after an unclean election whose
-// winner's log ended at end. Only offsets that the lost log had are affected. last is a commit before the election, or
-// -1.
-func (p *PartitionExplanation) possiblySkipped(election *events.Event, end, last int64) string {
-	lostEnd := int64(-1)
-	for _, e := range p.events {
-		if cut := events.Decode[events.TruncationInfo](e); e.Kind == events.Truncation && e.Time.After(election.Time) &&
-			cut.To <= end {
-			lostEnd = max(lostEnd, cut.From)
-		}
+// diagnoseGap sets a finding and returns true if a commit without an epoch is in a gap. No record has had such an offset since
+// the gap, so the commit is certainly from before the loss.
+func (p *PartitionExplanation) diagnoseGap() bool {
+	e := lastEvent(p.events, func(e *events.Event) bool {
+		gap := events.Decode[events.GapInfo](e)
+		return e.Kind == events.Gap && gap.From < p.CommittedOffset && p.CommittedOffset < gap.To
+	})
+	if e == nil || p.CommittedEpoch >= 0 || p.CommittedOffset < p.LogStart || p.HighWatermark < 0 {
+		return false
 	}
-	switch {
-	case lostEnd > end:
-		return fmt.Sprintf("a consumer that had read the lost records skipped at most the new records %d to %d", end,
-			min(max(lostEnd, last), p.CommittedOffset)-1)
-	case last > end:
-		return fmt.Sprintf("its position was %d or later before the election, so it likely skipped the new records "+
-			"from %d up to that position", last, end)
-	}
-	return fmt.Sprintf("a consumer that was past %d at the election skipped the new records up to its position", end)
+	gap := events.Decode[events.GapInfo](e)
+	p.setFinding(FindingTruncated,
+		fmt.Sprintf("the commit is in a gap: the log has lost its records from offset %d on, and continues at %d%s", gap.From, gap.To,
+			p.truncationCause(p.CommittedOffset)),
+		fmt.Sprintf("its consumers continue at %d, and miss no new record; the records that they processed at %d to %d are gone",
+			gap.To, gap.From, p.CommittedOffset-1))
+	return true
 }

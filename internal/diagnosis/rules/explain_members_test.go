@@ -90,14 +90,13 @@ func TestDiagnosesFollowTheEvidence(t *testing.T) {
 		"a client without epochs resets": {
 			explainedWith(-1, join(0, "g", "a"), fetch(3, 1000)), "commit with leader epochs", "does not validate",
 		},
-		"only reused offsets are skipped": {
-			explainedWith(-1, eventAt(0, events.EpochlessCommit, "g", "offset", 1000),
-				eventAt(10, events.UncleanElection, "", "endOffset", 900),
-				eventAt(20, events.Truncation, "", "from", 1000, "to", 900)), "900 to 999", "1139",
+		"a commit without an epoch is in a gap": {
+			explainedWith(-1, eventAt(10, events.UncleanElection, "", "endOffset", 900),
+				eventAt(10, events.Gap, "", "from", 900, "to", 100_900)), "the commit is in a gap", "may",
 		},
-		"the end of the lost log is unknown": {
-			explainedWith(-1, eventAt(0, events.EpochlessCommit, "g", "offset", 1000),
-				eventAt(10, events.UncleanElection, "", "endOffset", 900)), "its position was 1000", "1139",
+		"a commit without an epoch is beyond a gap": {
+			explainedWith(-1, eventAt(10, events.UncleanElection, "", "endOffset", 900),
+				eventAt(10, events.Gap, "", "from", 900, "to", 1100)), "caught up", "in a gap",
 		},
 	} {
 		if !strings.Contains(c.got, c.want) || strings.Contains(c.got, c.not) {

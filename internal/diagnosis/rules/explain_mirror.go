@@ -51,7 +51,7 @@ func (x *Explanation) remarkOnPromotions() {
 		}
 		x.Remarks = append(x.Remarks, Finding{
 			Check: Remark, Severity: Info, Time: p.Mirror.Promotion.Time, Summary: what, subject: string(events.MirrorPromoted),
-			Advice: fmt.Sprintf("this cluster has other records at those offsets; stele mirror status %s lists all partitions",
+			Advice: fmt.Sprintf("this cluster lacks those records; stele mirror status %s lists all partitions",
 				p.Mirror.Link),
 		})
 	}

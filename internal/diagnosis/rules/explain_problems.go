@@ -17,7 +17,7 @@ func (x *Explanation) Facts() *Group {
 	for _, p := range x.Partitions {
 		position := PositionOf(groups.PartitionLag{
 			Topic: p.Topic, Partition: p.Partition, CommittedOffset: p.CommittedOffset, LogStart: p.LogStart,
-			HighWatermark: p.HighWatermark, Lag: p.Lag, LagTime: p.LagTime, Ignored: p.Ignored,
+			HighWatermark: p.HighWatermark, Lag: p.Lag, InGaps: p.InGaps, LagTime: p.LagTime, Ignored: p.Ignored,
 		}, p.Leader)
 		if p.HighWatermark < 0 {
 			position.Leader = -1 // it has failed to respond once already

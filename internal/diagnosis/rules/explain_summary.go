@@ -18,22 +18,21 @@ const maxSeparate = 3
 
 // headlines has the verdict for each finding that can be the most severe one. %s stands for the partitions.
 var headlines = map[string]string{
-	FindingTopicGone:      "has an offset for %s, which no longer exists",
-	FindingUnavailable:    "cannot read %s: no leader is available",
-	FindingTruncated:      "has committed offsets in %s that a truncation has removed",
-	FindingMaybeTruncated: "may have skipped records in %s after a truncation",
-	FindingRemoved:        "has lost its committed offset in %s",
-	FindingEpochUnknown:   "has committed an offset of another log in %s",
-	FindingBelowLogStart:  "is below the log start in %s",
-	FindingAboveLogEnd:    "is beyond the log end in %s",
-	FindingAtRisk:         "may soon lose unconsumed records of %s to retention",
-	FindingHistory:        "has consumed records in %s that were replaced",
-	FindingUnassigned:     "has records waiting in %s, and no consumer for them",
-	FindingTransaction:    "has reached an open transaction in %s",
-	FindingRedelivered:    "gets the same records again and again in %s",
-	FindingHot:            "lags in %s, where far more records are written than in the other partitions",
-	FindingNoCommit:       "has not committed an offset in %s yet",
-	FindingAheadOfMirror:  "waits in %s for records that the mirror has not copied yet",
+	FindingTopicGone:     "has an offset for %s, which no longer exists",
+	FindingUnavailable:   "cannot read %s: no leader is available",
+	FindingTruncated:     "has committed offsets in %s that a truncation has removed",
+	FindingRemoved:       "has lost its committed offset in %s",
+	FindingEpochUnknown:  "has committed an offset of another log in %s",
+	FindingBelowLogStart: "is below the log start in %s",
+	FindingAboveLogEnd:   "is beyond the log end in %s",
+	FindingAtRisk:        "may soon lose unconsumed records of %s to retention",
+	FindingHistory:       "has consumed records in %s that were replaced",
+	FindingUnassigned:    "has records waiting in %s, and no consumer for them",
+	FindingTransaction:   "has reached an open transaction in %s",
+	FindingRedelivered:   "gets the same records again and again in %s",
+	FindingHot:           "lags in %s, where far more records are written than in the other partitions",
+	FindingNoCommit:      "has not committed an offset in %s yet",
+	FindingAheadOfMirror: "waits in %s for records that the mirror has not copied yet",
 }
 
 // Healthy reports whether a finding needs no attention.
@@ -154,8 +153,8 @@ func (x *Explanation) noteMissingEpochs() {
 		return
 	}
 	n := noteOn(FindingUnchecked, bare[0], bare...)
-	n.Summary = whereExplained(bare) + ": the commit has no epoch (an older client, or a bare offset), so a truncation below it " +
-		"would go unnoticed"
+	n.Summary = whereExplained(bare) + ": the commit has no epoch (an older client, or a bare offset), so its consumer would not " +
+		"be told of a truncation"
 	n.Advice = ""
 	x.Notes = append(x.Notes, n)
 }

@@ -22,7 +22,7 @@ func (p *PartitionExplanation) diagnoseTier() {
 func (x *Explanation) remarkOnTier(p *PartitionExplanation) {
 	if e := p.lastWith(events.OffsetRestored); e != nil {
 		moved := events.Decode[events.CommitMovedBackInfo](e)
-		x.addRemark(e, "it had committed offsets of records that were not uploaded; they are lost, and their offsets are reused",
+		x.addRemark(e, "it had committed offsets of records that were not uploaded; they are lost, and new records follow a gap",
 			"%s-%d: a restore lowered the committed offset from %d to %d", p.Topic, p.Partition, moved.From, moved.To)
 	}
 	for _, reason := range [...]events.Reason{events.RemoteObjectDamaged, events.RemoteRecordsLost} {

@@ -14,32 +14,31 @@ import (
 // Values of PartitionExplanation.Finding, most severe first. They describe the committed offset, where the partition's
 // next owner would start; a running consumer may be further ahead.
 const (
-	FindingTopicGone      = "topic-gone"
-	FindingUnavailable    = "unavailable"
-	FindingTruncated      = "truncated"
-	FindingMaybeTruncated = "maybe-truncated"
-	FindingRemoved        = "offset-removed"
-	FindingEpochUnknown   = "epoch-unknown"
-	FindingBelowLogStart  = "below-log-start"
-	FindingAboveLogEnd    = "above-log-end"
-	FindingStuck          = "stuck"
-	FindingNoNewCommit    = "no-new-commit"
-	FindingAtRisk         = "at-risk"
-	FindingRedelivered    = "redelivered"
-	FindingHistory        = "history-differs"
-	FindingUnassigned     = "nobody-consumes"
-	FindingTransaction    = "open-transaction"
-	FindingHot            = "hot-partition"
-	FindingFallingBehind  = "falling-behind"
-	FindingNoCommit       = "no-commit"
-	FindingAheadOfMirror  = "ahead-of-mirror"
-	FindingBehind         = "behind"
-	FindingUnchecked      = "unchecked"
-	FindingFine           = "fine"
+	FindingTopicGone     = "topic-gone"
+	FindingUnavailable   = "unavailable"
+	FindingTruncated     = "truncated"
+	FindingRemoved       = "offset-removed"
+	FindingEpochUnknown  = "epoch-unknown"
+	FindingBelowLogStart = "below-log-start"
+	FindingAboveLogEnd   = "above-log-end"
+	FindingStuck         = "stuck"
+	FindingNoNewCommit   = "no-new-commit"
+	FindingAtRisk        = "at-risk"
+	FindingRedelivered   = "redelivered"
+	FindingHistory       = "history-differs"
+	FindingUnassigned    = "nobody-consumes"
+	FindingTransaction   = "open-transaction"
+	FindingHot           = "hot-partition"
+	FindingFallingBehind = "falling-behind"
+	FindingNoCommit      = "no-commit"
+	FindingAheadOfMirror = "ahead-of-mirror"
+	FindingBehind        = "behind"
+	FindingUnchecked     = "unchecked"
+	FindingFine          = "fine"
 )
 
 var findingsBySeverity = []string{
-	FindingTopicGone, FindingUnavailable, FindingTruncated, FindingMaybeTruncated, FindingRemoved, FindingEpochUnknown,
+	FindingTopicGone, FindingUnavailable, FindingTruncated, FindingRemoved, FindingEpochUnknown,
 	FindingBelowLogStart, FindingAboveLogEnd, FindingStuck, FindingNoNewCommit, FindingAtRisk, FindingHistory,
 	FindingUnassigned, FindingTransaction, FindingRedelivered, FindingHot, FindingFallingBehind, FindingNoCommit,
 	FindingAheadOfMirror, FindingBehind, FindingUnchecked, FindingFine,
@@ -73,6 +72,7 @@ func (p *PartitionExplanation) SetLag(measured groups.PartitionLag, now time.Tim
 		p.LastStableOffset = measured.HighWatermark
 	}
 	p.HighWatermark, p.Lag, p.LagTime, p.Ignored = measured.HighWatermark, measured.Lag, measured.LagTime, measured.Ignored
+	p.InGaps = measured.InGaps
 	if p.LastStableOffset >= 0 {
 		p.StableLag = max(0, p.Lag-max(0, p.HighWatermark-p.LastStableOffset))
 	}
@@ -92,7 +92,7 @@ func (p *PartitionExplanation) untilRetention(now time.Time) (left time.Duration
 	if !p.Retention.Deletes || p.CommittedOffset < p.LogStart || p.Lag <= 0 {
 		return 0, false
 	}
-	if keep := saturate.Millis(p.Retention.Ms); keep >= 0 && keep < saturate.MaxDuration && p.NextTime != nil {
+	if keep := saturate.Millis(saturate.Add(p.Retention.Ms, p.Retention.WaitMs)); p.Retention.Ms >= 0 && keep < saturate.MaxDuration && p.NextTime != nil {
 		left, ok = max(0, p.NextTime.Add(keep).Sub(now)), true
 	}
 	if p.Retention.Bytes >= 0 && p.Size > 0 && p.HighWatermark > p.LogStart && p.LogStartTime != nil &&
@@ -211,7 +211,7 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 		p.setFinding(FindingTruncated,
 			fmt.Sprintf("%s: the log differs from %d on or below, %s before the commit",
 				loss, p.EpochEnd, humanize.Plural(int(p.CommittedOffset-p.EpochEnd), "record")),
-			fmt.Sprintf("the stele and Java consumers resume at %d; the records they processed at %d to %d are gone, and those offsets are reused",
+			fmt.Sprintf("the stele and Java consumers resume at %d; the records they processed at %d to %d are gone",
 				p.EpochEnd, p.EpochEnd, p.CommittedOffset-1))
 		p.Verdict += p.truncationCause(p.CommittedOffset)
 	case p.CommittedEpoch >= 0 && p.ResolvedEpoch < 0 && p.CommittedEpoch > p.LeaderEpoch && p.LeaderEpoch >= 0:
@@ -221,9 +221,9 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 			"consumers reset by auto.offset.reset; choose the offset with "+p.resetTo(anyOffset))
 	case p.CommittedOffset < p.LogStart:
 		p.setFinding(FindingBelowLogStart,
-			fmt.Sprintf("%s: the log starts at %d", deletedText(p.CommittedOffset, p.LogStart), p.LogStart),
+			fmt.Sprintf("%s: the log starts at %d", p.deletedText(p.CommittedOffset, p.LogStart), p.LogStart),
 			fmt.Sprintf("consumers reset by auto.offset.reset: earliest goes to %d, latest skips %s more",
-				p.LogStart, humanize.Plural(int(p.HighWatermark-p.LogStart), "record")))
+				p.LogStart, humanize.Plural(int(outsideGaps(p.events, p.LogStart, p.HighWatermark)), "record")))
 		p.Verdict += p.deletionCause(p.CommittedOffset)
 		if p.MemberID != "" {
 			p.Verdict += "; its member may have read some of them without committing"
@@ -319,7 +319,7 @@ func (p *PartitionExplanation) diagnoseProgress(members bool) {
 			}
 		}
 	case p.CommittedEpoch < 0:
-		p.setFinding(FindingUnchecked, "caught up; the commit has no epoch: a truncation below it would go unnoticed",
+		p.setFinding(FindingUnchecked, "caught up; the commit has no epoch: its consumer would not be told of a truncation",
 			"commit records or positions, not bare offsets")
 	default:
 		p.setFinding(FindingFine, "caught up", "")
@@ -327,9 +327,13 @@ func (p *PartitionExplanation) diagnoseProgress(members bool) {
 }
 
 // deletedText describes the loss of the unconsumed offsets [from, to).
-func deletedText(from, to int64) string {
+func (p *PartitionExplanation) deletedText(from, to int64) string {
+	count := outsideGaps(p.events, from, to)
+	if count == 0 {
+		return "the commit is in a gap that was deleted, so no record is lost"
+	}
 	if to-from == 1 {
 		return fmt.Sprintf("the record at %d was deleted before it was consumed", from)
 	}
-	return fmt.Sprintf("%d records from %d to %d were deleted before they were consumed", to-from, from, to-1)
+	return fmt.Sprintf("%d records from %d to %d were deleted before they were consumed", count, from, to-1)
 }

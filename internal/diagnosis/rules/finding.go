@@ -61,6 +61,7 @@ const (
 	UploadLag           = "upload-lag"
 	RecordsExpired      = "records-expired"
 	RetentionRisk       = "retention-risk"
+	RetentionWaiting    = "retention-waiting"
 	GroupRebalancing    = "group-rebalancing"
 	GroupBlocked        = "group-blocked"
 	GroupStalled        = "group-stalled"
@@ -89,6 +90,7 @@ const (
 	CompactionStopped    = "compaction-stopped"
 	UncleanElection      = "unclean-election"
 	NetworkSlow          = "network-slow"
+	ClockWrong           = "clock-wrong"
 	BadTimestamps        = "bad-timestamps"
 	AccessDenied         = "access-denied"
 	ConnectionsFailing   = "connections-failing"
@@ -173,7 +175,7 @@ func Checks() []string {
 		LoopbackAdvertised, BrokerDemoted,
 		TooFewBrokers, NoVote, VoterDown, CertificateExpiring, Leaderless, UnderMinISR, UnderReplicated, UnsafeToStop,
 		SegmentDamaged, SecondWriter, RemoteConflict, RemoteDamaged, RecordsLost, RecordsDiscarded, RetentionPaused,
-		JournalDamaged, LogStartLost, MovedLogKept, UncleanElection, CompactionStopped, BadTimestamps,
+		JournalDamaged, LogStartLost, MovedLogKept, UncleanElection, CompactionStopped, ClockWrong, BadTimestamps,
 		AccessDenied, ConnectionsFailing, ClientsStranded, RequestsFailing, RequestsSlow, ClientsThrottled,
 		HangingTransaction, DiskFilling, StoreMismatch, UploadLag, BackupOverdue,
 		MirrorWritesStopped,
@@ -181,7 +183,7 @@ func Checks() []string {
 		MirrorFailed, MirrorStalled, MirrorLagging, MirrorIncomplete, MirrorRecordsMissing,
 		ApplicationDelayed, ApplicationSilent, GroupStopped, PartitionsUnassigned,
 		GroupRebalancing, GroupBlocked, GroupStalled, GroupFallingBehind, RecordsSkipped, OffsetsReset,
-		RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,
+		RecordsExpired, RetentionRisk, RetentionWaiting, StreamsNotReady, WeakInternalTopic, Skew,
 		MinISRTooHigh, SingleRack, TopicLeaderSkew,
 		MaintenanceForgotten, RemovalUnfinished, MovesBlocked, NoSpareSpace, NotificationsFailing, WatchFailed, WatchIncomplete,
 	}

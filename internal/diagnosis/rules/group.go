@@ -61,7 +61,7 @@ func PositionOf(p groups.PartitionLag, leader int32) Position {
 		LagTime: p.Delay(), Ignored: p.Ignored,
 	}
 	if p.CommittedOffset < 0 && p.Lag > 0 {
-		position.Next = p.HighWatermark - p.Lag
+		position.Next = p.Next()
 	}
 	return position
 }

@@ -87,16 +87,16 @@ func (h *History) skipped(g *Group, resets []Reset) []Finding {
 		movedOn := r.ResumedAt >= 0 || r.position.Offset >= r.LogStart
 		// A consumer that does not commit after its reset makes the same reset at each start.
 		from, to := max(r.Offset, counted[r.TopicPartition]), max(r.ResumedAt, r.LogStart)
-		if r.Offset < 0 || r.Offset >= r.LogStart || !movedOn || from >= to {
+		if r.Offset < 0 || r.Offset >= r.LogStart || !movedOn || h.recordsIn(r.TopicPartition, from, to) == 0 {
 			continue
 		}
 		j.add(r)
 		counted[r.TopicPartition] = to
-		if from < r.LogStart {
-			causes.add(h.deletionOf(r.TopicPartition, from), r.Topic, r.LogStart-from)
-			deleted += r.LogStart - from
+		if count := h.recordsIn(r.TopicPartition, from, r.LogStart); count > 0 {
+			causes.add(h.deletionOf(r.TopicPartition, from), r.Topic, count)
+			deleted += count
 		}
-		passed += to - max(from, r.LogStart)
+		passed += h.recordsIn(r.TopicPartition, max(from, r.LogStart), to)
 		// A client that has read everything may have committed the offset of the last transaction marker.
 		onlyMarkers = onlyMarkers && to-from == 1
 	}
@@ -156,11 +156,12 @@ func (h *History) expired(g *Group, skipped []Finding) []Finding {
 	problem := Finding{Check: RecordsExpired, Time: h.now, Doubtful: true}
 	causes, total := losses{}, int64(0)
 	for _, p := range g.Positions {
-		if p.Offset >= 0 && p.Offset < p.LogStart && !p.Ignored && !reported[p.TopicPartition] {
+		count := h.recordsIn(p.TopicPartition, p.Offset, p.LogStart)
+		if p.Offset >= 0 && count > 0 && !p.Ignored && !reported[p.TopicPartition] {
 			problem.Partitions = append(problem.Partitions, p.TopicPartition)
-			causes.add(h.deletionOf(p.TopicPartition, p.Offset), p.Topic, p.LogStart-p.Offset)
-			total += p.LogStart - p.Offset
-			problem.Doubtful = problem.Doubtful && p.LogStart-p.Offset == 1
+			causes.add(h.deletionOf(p.TopicPartition, p.Offset), p.Topic, count)
+			total += count
+			problem.Doubtful = problem.Doubtful && count == 1
 		}
 	}
 	if total == 0 {

@@ -176,3 +176,24 @@ func (h *History) groupsOf(g *Group, fetch *events.Event) map[string]time.Time {
 	}
 	return groups
 }
+
+// recordsIn returns the number of offsets in [from, to) that no known gap has taken up.
+func (h *History) recordsIn(at kafka.TopicPartition, from, to int64) int64 {
+	return outsideGaps(h.ofLog(at), from, to)
+}
+
+// outsideGaps is History.recordsIn for the events of one log, oldest first.
+func outsideGaps(recorded []*events.Event, from, to int64) int64 {
+	count := max(0, to-from)
+	// A later gap can cover an earlier one, and the offsets of both count once.
+	below := to
+	for _, e := range slices.Backward(recorded) {
+		if e.Kind != events.Gap {
+			continue
+		}
+		gap := events.Decode[events.GapInfo](e)
+		count -= max(0, min(gap.To, below)-max(gap.From, from))
+		below = min(below, gap.From)
+	}
+	return count
+}

@@ -73,10 +73,11 @@ func (s *Snapshot) checkGroups() (found []Finding) {
 			if f.Fix == "" {
 				f.Fix = "stele group explain -- " + humanize.ShellQuote(group)
 			}
-			for _, at := range f.Partitions {
-				if f.Check == RecordsSkipped {
+			if f.Check == RecordsSkipped {
+				for _, at := range f.Partitions {
 					skipped[groupPartition{group, at}] = true
 				}
+				s.offerMissedRecords(&f, group)
 			}
 			found = append(found, f)
 		}

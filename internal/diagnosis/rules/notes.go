@@ -286,6 +286,7 @@ func (s *Snapshot) checkUncleanElections() []Finding {
 		verb = "has lost"
 	}
 	f.Summary = fmt.Sprintf("an unclean leader election %s records in %s", verb, humanize.Plural(len(f.Partitions), "partition"))
+	s.adviseOnState(&f)
 	return []Finding{f}
 }
 

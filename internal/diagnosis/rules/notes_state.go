@@ -90,17 +90,16 @@ func (s *Snapshot) clockNotes() (notes []string) {
 		if b.Status == nil || b.Status.TimeMs == 0 {
 			continue
 		}
+		if saturate.Millis(b.Status.ClockErrorMs).Abs() >= wrongClock {
+			continue // checkClocks reports it
+		}
 		// The broker has read its clock at some time during the probe.
 		ahead := time.UnixMilli(b.Status.TimeMs).Sub(s.Now)
 		if ahead.Abs() < maxClockError+s.Options.Timeout {
 			continue
 		}
-		direction := "ahead of"
-		if ahead < 0 {
-			direction = "behind"
-		}
-		notes = append(notes, fmt.Sprintf("the clock of broker %d is %s %s that of this machine; retention, timestamps and "+
-			"certificates depend on it", b.Broker.Broker, humanize.Duration(ahead.Abs()), direction))
+		notes = append(notes, fmt.Sprintf("the clock of broker %d is %s that of this machine; retention, timestamps and "+
+			"certificates depend on it", b.Broker.Broker, describeClockError(ahead)))
 	}
 	return notes
 }
@@ -168,6 +167,7 @@ var riskyBrokerSettings = []riskySetting{
 // TopicSettingNames returns the topic settings that the rules read.
 func TopicSettingNames() []string {
 	names := []string{"min.insync.replicas", "cleanup.policy", "balancer.enable", leaderThrottledReplicas, followerThrottledReplicas}
+	names = append(names, config.TopicRetentionReaderWaitMs.Name())
 	for _, risky := range riskyTopicSettings {
 		names = append(names, risky.name)
 	}

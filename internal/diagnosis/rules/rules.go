@@ -66,6 +66,8 @@ var table = []struct {
 	{general, (*Snapshot).checkBlockedMoves},
 	{general, (*Snapshot).checkRoomToCompact},
 	{general, (*Snapshot).checkFutureHolds},
+	{general, (*Snapshot).checkClocks},
+	{general, (*Snapshot).checkRetentionWaits},
 	{general, (*Snapshot).checkBackup},
 	{general, (*Snapshot).checkStoreSettings},
 	{general, (*Snapshot).checkRestore},

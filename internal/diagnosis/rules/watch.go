@@ -25,7 +25,7 @@ var (
 	// groupOutages is the same for a group: after a kill it is stalled, and once the session has timed out it is stopped.
 	groupOutages = append([]string{GroupStopped}, groupFaults...)
 	// groupLosses are the forms that the loss of a group's unread records takes in turn.
-	groupLosses  = []string{RetentionRisk, RecordsExpired, RecordsSkipped}
+	groupLosses  = []string{RetentionRisk, RetentionWaiting, RecordsExpired, RecordsSkipped}
 	layoutChecks = []string{WeakInternalTopic, Skew, MinISRTooHigh, SingleRack, TopicLeaderSkew, NoSpareSpace}
 	// clusterWideChecks name nodes, hosts or topics that change while the problem stays. For example, an unreachable remote
 	// store affects whichever topics have something to upload.

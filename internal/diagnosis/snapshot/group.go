@@ -146,7 +146,7 @@ func (c *GroupCollector) queryState(ctx context.Context, declared extension.Appl
 		p := &x.Partitions[i]
 		p.MemberID = owner[p.TopicPartition()]
 	}
-	err = queryLeaders(ctx, client, &x, positions, now)
+	err = queryLeaders(ctx, client, &x, positions, declared.OfGroup(group), now)
 	if x.Protocol == groups.ShareProtocol {
 		queryInFlight(ctx, client, &x)
 	}
@@ -168,7 +168,9 @@ func addRemoved(x *rules.Explanation, recorded []*events.Event, since time.Time)
 }
 
 // queryLeaders fills in offsets, epochs, retention and transactions from the partition leaders.
-func queryLeaders(ctx context.Context, client *kgo.Client, x *rules.Explanation, positions groups.GroupLag, now time.Time) error {
+func queryLeaders(
+	ctx context.Context, client *kgo.Client, x *rules.Explanation, positions groups.GroupLag, reader *extension.Application, now time.Time,
+) error {
 	if len(x.Partitions) == 0 {
 		return nil
 	}
@@ -223,7 +225,7 @@ func queryLeaders(ctx context.Context, client *kgo.Client, x *rules.Explanation,
 		all.Wait()
 	}
 	var tiered map[kafka.TopicPartition]*extension.TierPartition
-	if slices.ContainsFunc(topics, func(name string) bool { return retentionFrom(configs, name).Tiered }) {
+	if slices.ContainsFunc(topics, func(name string) bool { return retentionFrom(configs, name, nil).Tiered }) {
 		tiered = backup.TieredPartitions(ctx, client, topics...)
 	}
 	written := map[string]recentRecords{}
@@ -251,7 +253,7 @@ func queryLeaders(ctx context.Context, client *kgo.Client, x *rules.Explanation,
 			p.ResolvedEpoch, p.EpochEnd = e.LeaderEpoch, e.EndOffset
 		}
 		written[p.Topic].setRecent(p)
-		p.Retention = retentionFrom(configs, p.Topic)
+		p.Retention = retentionFrom(configs, p.Topic, reader)
 		dirs.Each(func(d kadm.DescribedLogDir) {
 			if held, ok := d.Topics.Lookup(p.Topic, p.Partition); ok && d.Broker == p.Leader && !held.IsFuture {
 				p.Size = held.Size
@@ -344,12 +346,14 @@ func nameTransactions(ctx context.Context, adm *kadm.Client, x *rules.Explanatio
 	}
 }
 
-func retentionFrom(configs kadm.ResourceConfigs, topic string) rules.RetentionPolicy {
+// retentionFrom returns the retention of a topic for a group of the application reader, which is nil if none is declared.
+func retentionFrom(configs kadm.ResourceConfigs, topic string, reader *extension.Application) rules.RetentionPolicy {
 	r := rules.RetentionPolicy{Ms: -1, Bytes: -1}
 	c, err := configs.On(topic, nil)
 	if err != nil || c.Err != nil {
 		return r
 	}
+	wait := int64(-1)
 	for _, config := range c.Configs {
 		value := config.MaybeValue()
 		switch config.Key {
@@ -361,7 +365,12 @@ func retentionFrom(configs kadm.ResourceConfigs, topic string) rules.RetentionPo
 			r.Ms = admin.ParseOr(value, -1)
 		case "retention.bytes":
 			r.Bytes = admin.ParseOr(value, -1)
+		case "retention.reader.wait.ms":
+			wait = admin.ParseOr(value, -1)
 		}
+	}
+	if reader != nil && reader.HoldsRecords(topic) {
+		r.WaitMs = extension.ReaderWaitMs(wait, r.Ms)
 	}
 	return r
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 
+	"github.com/stelelog/stele/internal/base/clock"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -93,6 +94,7 @@ type OpenOptions struct {
 	OnEvent      func(log.Event)
 	OnOffline    func(dir string, cause error)
 	MaxOpenFiles int
+	Clocks       *clock.Majority
 }
 
 // Open creates and locks the log directories. Call FormatNew next, and Close in the end, also if FormatNew fails.
@@ -104,7 +106,7 @@ func (d *Directories) Open(o OpenOptions) (*log.Dirs, error) {
 		FS: cmp.Or(o.FS, d.fs), Paths: d.config.LogDirs(),
 		RecoveryThreads: d.config.Int(config.NumRecoveryThreadsPerDataDir),
 		Logger:          d.logger, Ledger: d.ledger, OnEvent: o.OnEvent, OnOffline: o.OnOffline, Failed: d.Failed,
-		MaxOpenFiles: o.MaxOpenFiles, JournalBytes: d.config.Long(config.LogFlushJournalBytes),
+		Clocks: o.Clocks, MaxOpenFiles: o.MaxOpenFiles, JournalBytes: d.config.Long(config.LogFlushJournalBytes),
 		Limits: diskspace.Limits{
 			Soft: d.config.Long(config.LogDirSoftLimitBytes), Reserve: d.config.Long(config.LogDirReserveBytes),
 		},

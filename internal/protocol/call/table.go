@@ -143,6 +143,10 @@ var (
 		Name: "ReportFailure", To: Broker, Changes: true, OnCluster: clusterAction, Unaudited: true, MaxBytes: large,
 		Doc: "Records why another broker is about to exit.",
 	})
+	ReaderPositions = declare[None, extension.ReaderPositions](Spec{
+		Name: "ReaderPositions", To: Broker, OnCluster: clusterAction, Unaudited: true, MaxBytes: small,
+		Doc: "Returns the offsets of the declared readers that the broker coordinates, for which retention waits.",
+	})
 	WatchExchange = declare[extension.WatchExchange, extension.WatchExchange](Spec{
 		Name: "WatchExchange", To: Broker, Changes: true, OnCluster: clusterAction, Unaudited: true, MaxBytes: incidents,
 		Doc: "Merges the incidents of two brokers, and tells each which broker is watching the cluster.",
@@ -200,7 +204,7 @@ var (
 		Doc:     "Starts or ends a maintenance or a removal.",
 	})
 	UndeleteTopic = declare[extension.Undelete, Charged](Spec{
-		Name: "UndeleteTopic", To: Controller, Changes: true, MaxBytes: small, Timeout: 15 * time.Second,
+		Name: "UndeleteTopic", To: Controller, Changes: true, MaxBytes: large, Timeout: 15 * time.Second,
 		Doc: "Brings a deleted topic back, or reserves its name.",
 		OnResources: "CREATE on the cluster or the topic. A topic that others have created and deleted also needs " +
 			"ALTER on the cluster. Another name needs CREATE on that name, and READ on the old name.",

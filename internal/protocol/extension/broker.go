@@ -2,6 +2,7 @@ package extension
 
 import (
 	"encoding/binary"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -38,6 +39,20 @@ func AcknowledgeBroker(resp *kmsg.ApiVersionsResponse) {
 func AcknowledgesBroker(resp *kmsg.ApiVersionsResponse) bool {
 	_, present := TagBrokerIdentity.Lookup(&resp.UnknownTags)
 	return present
+}
+
+// SetClock adds the time of the responding broker to the response to a request that has a BrokerIdentity.
+func SetClock(resp *kmsg.ApiVersionsResponse, now time.Time) {
+	TagClock.Set(&resp.UnknownTags, appendInt64s(nil, now.UnixMilli()))
+}
+
+// ClockOf returns what SetClock has added. ok is false for Apache Kafka and for release 0.1.0.
+func ClockOf(resp *kmsg.ApiVersionsResponse) (now time.Time, ok bool) {
+	values := int64s(TagClock.Get(&resp.UnknownTags))
+	if len(values) == 0 {
+		return time.Time{}, false
+	}
+	return time.UnixMilli(values[0]), true
 }
 
 // PingReply lets the broker that has sent a ping find out whether the responding broker may have replaced it.

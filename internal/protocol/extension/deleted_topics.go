@@ -31,6 +31,8 @@ type Undelete struct {
 	// brokers do not give up its records for space. As is then the name to which the client will move the topic that has
 	// taken the name, and is only checked.
 	ReserveOnly bool `json:"reserveOnly,omitempty"`
+	// GapEnds has, by partition, the offset at which the log continues (P20), or 0 if the partition needs no gap.
+	GapEnds []int64 `json:"gapEnds,omitempty"`
 }
 
 // DeletedTopic is one broker's view of a topic that can be undeleted.

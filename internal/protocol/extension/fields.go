@@ -71,6 +71,8 @@ var (
 			"leader, and load. In the response, a HeartbeatReply. Both are in the flexible encoding.")
 	TagPingReply = declare(32002, "ApiVersions response",
 		"For a broker that has sent its identity: a PingReply in the flexible encoding.")
+	TagClock = declare(32003, "ApiVersions response",
+		"For a broker that has sent its identity: the time of the responding broker in Unix ms (int64).")
 	TagCommittedOffset = declare(32001, "BrokerHeartbeat response",
 		"The last committed offset (int64) of the metadata log, after a majority has confirmed the controller.")
 	TagFollowersSilent = declare(32073, "AlterPartition request, partition",
@@ -91,7 +93,8 @@ var (
 			" and a timestamp for each (int64).")
 	TagNextRecords = declare(32022, "ListOffsets, partition",
 		"Beside tag 32021, for each of its offsets. In a request, the ReaderID (int64) of the consumer. In the response, the "+
-			"offset of the first unread record, and the milliseconds since that record has arrived (int64).")
+			"offset of the first unread record, the milliseconds since that record has arrived, and the number of later "+
+			"offsets that are in gaps (int64).")
 	TagForwarding = declare(32000, "Envelope",
 		"In a request, a Forwarder: the broker, its quorum epoch, and how the client has logged in. In the response, a "+
 			"ForwardOutcome: the metadata offset and the denied operations. Both are in the flexible encoding.")
@@ -168,6 +171,8 @@ var (
 			"change of its replicas, and the higher bits then have the reason.")
 	TagMarksPlacements = declare(32082, "FeatureLevelRecord",
 		"Empty. It shows that the cluster has written tag 32081 since it was created.")
+	TagGap = declare(32083, "PartitionRecord and PartitionChangeRecord",
+		"A version (int16), and a Gap in the flexible encoding. It shows that the partition's log continues after a gap.")
 	TagDeletion = declare(32100, "RemoveTopicRecord",
 		"A version (int16), and a Deletion in the flexible encoding. It shows that the topic can be undeleted.")
 	TagPrivateRecord = declare(32000, "NoOpRecord",

@@ -85,6 +85,11 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 		new(HeartbeatReport), new(ForwardOutcome), new(transactionClient), new(PingReply),
 	} {
 		populate(reflect.ValueOf(value).Elem())
+		// Without the tagged fields that were added later, a message must have the bytes that 0.1.0 has recorded.
+		if report, isReport := value.(*HeartbeatReport); isReport {
+			fmt.Fprintf(&golden, "log report with a gap: %x\n", schema.Append(nil, &report.Logs[0], 0))
+			report.Logs[0].Gap = 0
+		}
 		fmt.Fprintf(&golden, "%T: %x\n", value, schema.Append(nil, value, 0))
 	}
 

@@ -83,6 +83,8 @@ type LogReport struct {
 	Earlier []EpochEnd
 	// SyncedBy is a broker epoch. Those are positive, so the field is absent if there is none.
 	SyncedBy int64 `kafka:"tag=0"`
+	// Gap is absent in a report of release 0.1.0.
+	Gap int64 `kafka:"tag=1"`
 }
 
 // EpochEnd is a leader epoch and the offset after its last record.

@@ -69,8 +69,8 @@ type LagPosition struct {
 type Lag struct {
 	LogStart, HighWatermark int64
 	// Records counts the offsets from the first unread record up to the high watermark. Transaction markers, aborted records
-	// and deleted records before the first unread record do not count.
-	Records int64
+	// and deleted records before the first unread record do not count, nor do the offsets InGaps (P20).
+	Records, InGaps int64
 	// Delay is the time since the first unread record has arrived, or 0 if there is none.
 	Delay time.Duration
 	// Timestamp is that of the first unread batch, in Unix ms. Unless Exact is set, it is that of a later batch, because the
@@ -185,12 +185,13 @@ func (q *LagQuery) Lag(tp kafka.TopicPartition, position LagPosition, now time.T
 		return lag // a lag without a delay would look like that of an application that is on time
 	case i < len(p.times.Next):
 		next, lag.Delay = p.times.Next[i].Offset, saturate.Millis(p.times.Next[i].WaitedMs)
+		lag.InGaps = p.times.Next[i].InGaps
 	case timestamp == TimeNoRecord && next >= p.times.LocalStart:
 		next = p.end
 	case timestamp >= 0:
 		lag.Delay = max(0, now.Sub(time.UnixMilli(timestamp)))
 	}
-	lag.LogStart, lag.HighWatermark, lag.Records = p.times.LogStart, p.end, max(0, p.end-next)
+	lag.LogStart, lag.HighWatermark, lag.Records = p.times.LogStart, p.end, max(0, p.end-next-lag.InGaps)
 	if lag.Records == 0 {
 		lag.Delay, lag.Exact = 0, true
 		return lag
@@ -224,6 +225,8 @@ type OffsetTimes struct {
 type NextRecord struct {
 	// Offset is the high watermark if there is no such record. WaitedMs is the time since the record has arrived.
 	Offset, WaitedMs int64
+	// InGaps is the number of offsets from Offset to the high watermark that are in gaps.
+	InGaps int64
 }
 
 // SetLagPositions asks what is waiting at the positions, in addition to the partition's ordinary result.
@@ -255,7 +258,7 @@ func SetOffsetTimes(p *kmsg.ListOffsetsResponseTopicPartition, t OffsetTimes) {
 	TagOffsetTimes.Set(&p.UnknownTags, appendInt64s(appendInt64s(nil, t.LogStart, t.LocalStart), t.Timestamps...))
 	var next []byte
 	for _, record := range t.Next {
-		next = appendInt64s(next, record.Offset, record.WaitedMs)
+		next = appendInt64s(next, record.Offset, record.WaitedMs, record.InGaps)
 	}
 	if next != nil {
 		TagNextRecords.Set(&p.UnknownTags, next)
@@ -269,8 +272,8 @@ func OffsetTimesOf(p *kmsg.ListOffsetsResponseTopicPartition) (t OffsetTimes, ok
 		return OffsetTimes{LogStart: -1, LocalStart: -1}, false
 	}
 	t = OffsetTimes{LogStart: values[0], LocalStart: values[1], Timestamps: values[2:]}
-	for next := int64s(TagNextRecords.Get(&p.UnknownTags)); len(next) >= 2; next = next[2:] {
-		t.Next = append(t.Next, NextRecord{next[0], next[1]})
+	for next := int64s(TagNextRecords.Get(&p.UnknownTags)); len(next) >= 3; next = next[3:] {
+		t.Next = append(t.Next, NextRecord{next[0], next[1], next[2]})
 	}
 	return t, true
 }

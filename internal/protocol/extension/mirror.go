@@ -244,6 +244,9 @@ type MirrorPartition struct {
 	// Rewound is set in MirrorRewinding once the log has only records that the source has too, and in
 	// MirrorPromoting once it ends at the restore point.
 	Rewound bool `json:"rewound,omitempty"`
+	// Gap is how many offsets the source may have used beyond those that this leader knows of, or 0 if that is unknown; see
+	// EstimateGap.
+	Gap int64 `json:"gap,omitempty"`
 	// Promoted is set in MirrorPromoted once the end of the mirrored records is final. Its SourceEnd is ignored.
 	Promoted *PromotedPartition `json:"promoted,omitempty"`
 }

@@ -77,6 +77,8 @@ type MirrorTarget struct {
 	SharedEnds []int64 `json:"sharedEndOffsets,omitempty"`
 	// SourceEnds has, by partition, the end offsets of a source whose writes are stopped. Only MirrorPromote uses it.
 	SourceEnds []int64 `json:"sourceEndOffsets,omitempty"`
+	// GapEnds has, by partition, the lowest offset that a new record may get (P20). Only MirrorForce uses it.
+	GapEnds []int64 `json:"gapEnds,omitempty"`
 }
 
 // MirrorReport is what a broker has found at a source or in its partitions. The controller ignores the parts that are

@@ -66,6 +66,11 @@ type NodeStatus struct {
 	Uncleanable []Uncleanable `json:"uncleanable,omitempty"`
 	// HeldByFuture has the first MaxListed replicas whose retention or compaction waits for a timestamp in the future.
 	HeldByFuture []HeldByFuture `json:"heldByFuture,omitempty"`
+	// RetentionWaits has the first MaxListed readers for which retention waits in the partitions that the broker leads.
+	RetentionWaits []RetentionWait `json:"retentionWaits,omitempty"`
+	// ClockErrorMs is by how much the broker's clock is ahead of the time of most brokers. It is negative if the clock is
+	// behind, and 0 within a few seconds.
+	ClockErrorMs int64 `json:"clockErrorMs,omitempty"`
 	// CleanerDisabled is set if the broker compacts nothing, as with log.cleaner.enable=false.
 	CleanerDisabled bool `json:"cleanerDisabled,omitempty"`
 	// UnreachableControllers describes the configured controllers that accept no connection from this broker. They are tried

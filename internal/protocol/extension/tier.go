@@ -121,6 +121,23 @@ type RestoredTopic struct {
 	// FirstPartition, if it is positive, adds the request's partitions to the topic, which has that many. A large
 	// topic needs several requests, because the controller limits the records of each.
 	FirstPartition int32 `json:"firstPartition,omitempty"`
+	// GapEnds has, for each partition of the request, the lowest offset that a new record may get (P20). It is empty for a copy
+	// under a new name, in which no application has a position.
+	GapEnds []int64 `json:"gapEnds,omitempty"`
+	// Parts, unless it is empty, has the only records that the topic gets. It is sorted by partition and offset.
+	Parts []RestoredPart `json:"parts,omitempty"`
+}
+
+// RestoredPart is the offsets [From, To) of a partition in a backup. It is also a schema of package schema.
+type RestoredPart struct {
+	Partition int32 `json:"partition"`
+	From      int64 `json:"from"`
+	To        int64 `json:"to"`
+	// The other fields are from a restore point that has these offsets: its time in Unix ms, the partition's end offset, and
+	// the leader epoch of the record before that.
+	PointTime  int64 `json:"pointTime"`
+	PointEnd   int64 `json:"pointEnd"`
+	PointEpoch int32 `json:"pointEpoch"`
 }
 
 // StoredCredential is a SCRAM credential as the controller stores it (RFC 5802).

@@ -227,6 +227,21 @@ func (b Batch) IsSalvaged() bool {
 	return b.Count() == 0 && b.BaseTimestamp() == salvagedTimestamp && b.MaxTimestamp() == NoTimestamp
 }
 
+// gapTimestamp is the base timestamp that marks the batches of NewGapBatch.
+const gapTimestamp = 1
+
+// NewGapBatch is NewEmptyBatch for offsets that a log skips, because records that it has lost may have had them (P20).
+func NewGapBatch(base, last int64, leaderEpoch int32) Batch {
+	h := emptyHeader(base, last, leaderEpoch)
+	h.baseTimestamp = gapTimestamp
+	return finishBatch(make([]byte, HeaderSize), &h)
+}
+
+// IsGap reports whether b is a result of NewGapBatch. It needs only the header.
+func (b Batch) IsGap() bool {
+	return b.Count() == 0 && b.BaseTimestamp() == gapTimestamp && b.MaxTimestamp() == NoTimestamp
+}
+
 func emptyHeader(base, last int64, leaderEpoch int32) header {
 	return header{
 		baseOffset: base, leaderEpoch: leaderEpoch, lastOffsetDelta: int32(last - base), baseTimestamp: NoTimestamp,

@@ -20,6 +20,9 @@ func (p *partition) status(replicas *replica.Manager, now time.Time) (s extensio
 		highWatermark = hosted.Positions().HighWatermark
 	}
 	s, g := p.describe(highWatermark, now)
+	if err == nil && g.topic.ReadOnly() {
+		s.Gap = hosted.EstimateGap()
+	}
 	switch {
 	case g.topic == nil:
 		return s, ""

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
 
 // The delay of a consumer counts from the arrival of a record. A log does not store that time, and a record's timestamp is
@@ -76,6 +78,29 @@ func (h arrivalHistory) arrivalOf(offset, timestamp, now int64) int64 {
 	return min(max(timestamp, earliest), latest)
 }
 
+// growth returns how the log has grown up to its latest growth, and the time since then. A replica that is cut off goes on
+// taking samples, so a period without growth does not show that the partition was idle.
+func (h arrivalHistory) growth(epochs leaderepoch.Cache, now time.Time) (periods []extension.WritePeriod, since time.Duration) {
+	for len(h) > 1 && h[len(h)-2].End == h[len(h)-1].End {
+		h = h[:len(h)-1]
+	}
+	if len(h) == 0 {
+		return nil, 0
+	}
+	for i, sample := range h[1:] {
+		previous := h[i]
+		// If the log was truncated between the samples, the epoch starts below the earlier one, and its gap ends above.
+		beginsWithin := func(e leaderepoch.Entry) bool {
+			return e.StartOffset > max(previous.End-extension.MinGap, 0) && e.StartOffset < sample.End
+		}
+		periods = append(periods, extension.WritePeriod{
+			Length: saturate.Millis(sample.TimeMs - previous.TimeMs), Offsets: sample.End - previous.End,
+			HasElection: slices.ContainsFunc(epochs.Entries(), beginsWithin),
+		})
+	}
+	return periods, now.Sub(time.UnixMilli(h[len(h)-1].TimeMs))
+}
+
 // arrivals has the histories of all partitions. It is safe for concurrent use, and the zero value is empty.
 type arrivals struct {
 	mu        sync.Mutex // a leaf
@@ -95,6 +120,13 @@ func (a *arrivals) of(id kafka.TopicIDPartition, offset, timestamp, now int64) i
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.histories[id].arrivalOf(offset, timestamp, now)
+}
+
+// history returns a copy of the samples of a partition.
+func (a *arrivals) history(id kafka.TopicIDPartition) arrivalHistory {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.Clone(a.histories[id])
 }
 
 func (p *Partition) topicIDPartition() kafka.TopicIDPartition {

@@ -138,7 +138,7 @@ func (p *Partition) Unread(offsets []int64, bound int64, lookups *Lookups) exten
 		timestamp := max(v.TimestampAt(max(next, v.LocalLogStartOffset)), extension.TimeUnknown)
 		arrived := p.m.arrivals.of(p.topicIDPartition(), next, timestamp, now)
 		times.Timestamps = append(times.Timestamps, timestamp)
-		times.Next = append(times.Next, extension.NextRecord{Offset: next, WaitedMs: now - arrived})
+		times.Next = append(times.Next, extension.NextRecord{Offset: next, WaitedMs: now - arrived, InGaps: v.OffsetsInGaps(next, bound)})
 	}
 	return times
 }

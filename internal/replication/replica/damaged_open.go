@@ -140,5 +140,6 @@ func (p *Partition) checkLoadedLog(state partitionstate.LeaderAndISR) error {
 	if len(state.Replicas) > 1 {
 		return nil
 	}
+	p.lostEnd = max(p.lostEnd, p.log().LoadedHighWatermark())
 	return p.log().ReportLostRecords(p.log().LoadedHighWatermark())
 }

@@ -41,6 +41,9 @@ type FetchRequest struct {
 	Partitions         []FetchPartition
 	// SkipEmpty is set for a client that may fail on batches without records; see log.View.ReadPastEmpty.
 	SkipEmpty bool
+	// HideFinalGap is set for an application. It makes a log that ends with a gap appear to end before it; see
+	// log.View.FinalGap.
+	HideFinalGap bool
 	// Idle, unless nil, belongs to the fetch session, and Partitions has only the active ones.
 	Idle *IdlePartitions
 	// Turn, unless nil, waits until the client may use the CPU, and returns the function that ends the turn. A waiting fetch
@@ -85,6 +88,7 @@ type FetchedPartition struct {
 	remote      *tier.Records // holds Records if they are remote
 	trimmed     int           // bytes that were removed from the end of Records; they count towards the limits
 	fromOlder   bool          // Records are from an older segment than the last that the fetcher may read
+	onlyEmpty   bool          // Records has no record, for a client that may not advance past it
 	pending     bool          // the remote records are not available yet
 	throttled   bool          // the leader replication quota applies
 	held        bool          // the quota withheld records
@@ -124,10 +128,13 @@ func (r *FetchResult) Release() {
 	}
 }
 
-// bytes returns the total size of the records before trimming.
+// bytes returns the total size of the records before trimming. A client that does not advance past an empty batch, such as
+// a gap at the end of the log, would fetch in a busy loop if that batch ended the wait.
 func (r *FetchResult) bytes() (n int) {
 	for i := range r.Partitions {
-		n += r.Partitions[i].Records.Length + r.Partitions[i].trimmed
+		if f := &r.Partitions[i]; !f.onlyEmpty {
+			n += f.Records.Length + f.trimmed
+		}
 	}
 	return n
 }
@@ -407,6 +414,9 @@ func (p *Partition) read(
 		out.releaseView()
 		return nil
 	}
+	if req.HideFinalGap {
+		r.hideFinalGap(out)
+	}
 	if r.decision.Remote {
 		remote := tier.Query{
 			Offset: r.offset, Bound: r.decision.Bound, MaxBytes: maxBytes, MinOneBatch: minOne, Client: req.Client,
@@ -501,6 +511,7 @@ func (p *Partition) readLocal(r *partitionRead, out *FetchedPartition) (err erro
 		if r.skipEmpty && v.MayBeCompacted() {
 			out.Records = out.Records.BeforeEmptyRun()
 		}
+		out.onlyEmpty = r.skipEmpty && records.StartsEmpty()
 		out.trimmed = records.Length - out.Records.Length
 		out.fromOlder = v.HasLaterSegment(records, r.decision.Bound)
 	}

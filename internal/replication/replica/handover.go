@@ -94,7 +94,7 @@ func (p *Partition) finalEnd(mirrored *metadata.MirroredTopic) (none extension.S
 	return end, nil
 }
 
-// mayHaveRecordsFrom reports whether anything but transaction markers may have been appended from an offset on.
+// mayHaveRecordsFrom reports whether anything but transaction markers and gaps may have been appended from an offset on.
 func mayHaveRecordsFrom(v *log.View, offset int64) bool {
 	if offset < v.LocalLogStartOffset {
 		return true
@@ -102,13 +102,13 @@ func mayHaveRecordsFrom(v *log.View, offset int64) bool {
 	if offset >= v.EndOffset {
 		return false
 	}
-	markers := int64(0)
+	withoutRecords := int64(0)
 	err := v.Scan(offset, v.EndOffset, func(b record.Batch) error {
-		if !b.IsControl() {
+		if !b.IsControl() && !b.IsGap() {
 			return errors.New("the batch has records")
 		}
-		markers++
+		withoutRecords += b.NextOffset() - b.BaseOffset()
 		return nil
 	})
-	return err != nil || markers < v.EndOffset-offset
+	return err != nil || withoutRecords < v.EndOffset-offset
 }

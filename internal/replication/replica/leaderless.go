@@ -139,6 +139,7 @@ func (m *Manager) describeLog(a assignment) election.Log {
 	v := p.log().View()
 	defer v.Release()
 	l.State, l.EndOffset = election.HasLog, v.EndOffset
+	l.Gap = p.estimateGap(v)
 	// A checkpoint above the log end offset tells the controller that a crash has lost committed records.
 	l.HighWatermark = max(v.HighWatermark, p.checkpointedHW.Load())
 	// The latest entry of the epoch cache may have no records.
@@ -195,7 +196,9 @@ func (m *Manager) SetCandidates(reports []election.Report) {
 		first := reports[0]
 		var logs []election.Log
 		for ; len(reports) > 0 && reports[0].Partition == first.Partition; reports = reports[1:] {
-			logs = append(logs, reports[0].Log)
+			l := reports[0].Log
+			l.Gap = 0 // it grows with the time, so the view would never stay the same
+			logs = append(logs, l)
 		}
 		if a, announce := m.leaderless.setView(first.Partition, first.LeaderEpoch, logs, m.now()); announce {
 			m.announceWait(a, logs)

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/log"
 )
 
@@ -25,6 +26,9 @@ func (n *node) loseLeader(topic string, lastKnown ...int32) {
 func (n *node) expectReport(leaderEpoch int32, want election.Log) {
 	n.t.Helper()
 	want.Broker = 1
+	if want.State == election.HasLog {
+		want.Gap = extension.MinGap
+	}
 	if got := n.m.LeaderlessLogs(); len(got) != 1 || got[0].LeaderEpoch != leaderEpoch || got[0].Log != want {
 		n.t.Errorf("reports %+v, want %+v in leader epoch %d", got, want, leaderEpoch)
 	}
@@ -79,7 +83,10 @@ func TestReportShowsRecordsLostBelowTheCheckpointedHighWatermark(t *testing.T) {
 	n.setISR("t", 1)
 	n.elect("t", 1)
 	n.loseLeader("t", 1)
-	n.expectReport(3, election.Log{EndOffset: 3, HighWatermark: 3})
+	const gapEnd = 8 + extension.MinGap
+	n.expectReport(3, election.Log{
+		LastEpoch: 2, EndOffset: gapEnd, HighWatermark: gapEnd, Earlier: election.EarlierEpochs{{Epoch: 0, EndOffset: 3}},
+	})
 }
 
 func TestLastingWaitIsLoggedOnce(t *testing.T) {

@@ -28,6 +28,8 @@ type ListOffsetsRequest struct {
 	Partitions []ListOffsetsPartition
 	// Scheduler, unless nil, gives the client its turns at the CPU for compressed batches of the local log.
 	Scheduler record.Scheduler
+	// HideFinalGap is as in FetchRequest.
+	HideFinalGap bool
 }
 
 // ListedOffset is the ListOffsets result for one partition. On error all values are -1.
@@ -70,6 +72,10 @@ func (m *Manager) ListOffsets(ctx context.Context, req ListOffsetsRequest) []Lis
 					Timestamp: in.Timestamp, ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch,
 					Isolation: req.Isolation,
 				})
+				isLatestOfConsumer := in.Timestamp == partitionstate.LatestTimestamp && req.ReplicaID == partitionstate.ConsumerID
+				if out[i].Err == nil && isLatestOfConsumer && req.HideFinalGap {
+					p.lowerToFinalGap(&out[i].TimestampAndOffset)
+				}
 				m.logEpochError("ListOffsets", req.ReplicaID, out[i].Err)
 			}
 			switch {

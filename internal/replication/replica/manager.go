@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/clock"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/quota"
@@ -75,6 +76,7 @@ type Options struct {
 	Logger   *slog.Logger
 	Ledger   *events.Ledger // nil: events are only logged
 	Now      func() time.Time
+	Clocks   *clock.Majority // corrects Now for retention; may be nil
 
 	// ReplicaLagMax is how long a follower may lag and stay in the ISR (replica.lag.time.max.ms, 30 s).
 	ReplicaLagMax time.Duration
@@ -157,6 +159,7 @@ type Manager struct {
 	stopComparing context.CancelFunc // ends compareMovedLogs
 
 	arrivals arrivals
+	readers  atomic.Pointer[readers] // nil until SetReaders
 
 	closing   chan struct{} // closed when Close begins
 	stopped   sync.WaitGroup

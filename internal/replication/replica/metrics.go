@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/telemetry/metrics"
@@ -116,6 +117,11 @@ var (
 	metricDamaged   = catalog.Gauge("stele_log_damaged_segments", "Damaged segments that await repair.", "")
 	metricDiscarded = catalog.Gauge("stele_log_discarded_bytes",
 		"Size of the discarded records that the log directories keep for log.discarded.retention.ms.", "")
+	metricKeptBytes = catalog.Gauge("stele_retention_wait_bytes",
+		"Size of the records that are past retention.ms and are kept for a declared reader, in the partitions that this broker "+
+			"leads, by topic, application and group.", "")
+	metricKeptSeconds = catalog.Gauge("stele_retention_wait_remaining_seconds",
+		"Time until the first of those records is deleted, by topic, application and group.", "")
 	metricRepaired    = catalog.Counter("stele_log_repaired_segments_total", "Damaged segments repaired.", "")
 	metricTopicsShown = catalog.Gauge("stele_topics_shown",
 		"Topics with per-topic series, at most metrics.max.topics.", "")
@@ -198,6 +204,7 @@ func (m *Manager) Collect(sink metrics.Sink, maxTopics int) {
 	m.collectFollowers(sink)
 	m.collectCleaner(sink)
 	collectScrub(sink, m.ScrubStats())
+	collectRetentionWaits(sink, m.RetentionWaits())
 }
 
 func collectReplicas(sink metrics.Sink, stats Stats) {
@@ -301,6 +308,14 @@ func collectScrub(sink metrics.Sink, stats ScrubStats) {
 	sink.Value(metricDamaged, float64(stats.Damaged))
 	sink.Value(metricDiscarded, float64(stats.DiscardedBytes))
 	sink.Value(metricRepaired, float64(stats.Repaired))
+}
+
+func collectRetentionWaits(sink metrics.Sink, waits []extension.RetentionWait) {
+	for _, w := range waits[:min(len(waits), extension.MaxListed)] {
+		labels := []string{"topic", w.Topic, "application", w.Application, "group", w.Group}
+		sink.Value(metricKeptBytes, float64(w.Bytes), labels...)
+		sink.Value(metricKeptSeconds, float64(w.LeftMs)/1000, labels...)
+	}
 }
 
 // maxUncleanableShown bounds the series of partitions that cannot be compacted.

@@ -55,6 +55,8 @@ type Partition struct {
 	sourceEnd atomic.Pointer[partitionstate.SourceEpoch]
 	// loadedLogChecked is set once checkLoadedLog has nothing left to do. Manager.applying guards it.
 	loadedLogChecked bool
+	// lostEnd is where the only replica is known to have ended before a crash or a salvage, or 0. Manager.applying guards it.
+	lostEnd int64
 
 	remote atomic.Pointer[tier.Partition] // nil unless the topic is or was tiered
 	// beforeElection is, in partitionstate.RoleElected, the metadata from before the election. It only serves to log

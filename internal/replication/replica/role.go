@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // applyRole gives a partition the role that the metadata implies. The caller holds applying.
@@ -24,6 +25,12 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 		Mirror:     mirrorMode(m.applied.MirroredTopic(a.topic.ID)),
 	}
 	defer p.tierRoleChanged()
+	// A mirror copies what its log has lost. A later promotion must not take that loss for the reason of a gap.
+	defer func() {
+		if state.Mirror != partitionstate.Writable {
+			p.lostEnd = 0
+		}
+	}()
 	if slices.Contains(state.ISR, m.o.BrokerID) {
 		// The replica counts as complete again, so what it lost in a crash no longer matters for an election.
 		p.checkpointedHW.Store(partitionstate.NoOffset)
@@ -70,6 +77,8 @@ type transition struct {
 	was, is *partitionstate.Role
 	// applied is false if the state was stale: an AlterPartition response has already brought a newer one.
 	applied bool
+	// gap is the gap with which a new leader has continued, or nil.
+	gap *events.GapInfo
 }
 
 func (m *Manager) makeLeader(
@@ -93,6 +102,10 @@ func (m *Manager) makeLeader(
 		return
 	}
 	pos := p.Positions()
+	if t.gap != nil {
+		// The events of the election say from which offset on records may be lost.
+		pos.End, pos.HighWatermark = t.gap.From, min(pos.HighWatermark, t.gap.From)
+	}
 	startsEpoch := t.was.Kind != partitionstate.RoleLeader || t.was.LeaderEpoch < state.LeaderEpoch
 	if startsEpoch && electedUncleanly(changes.before, a) {
 		changes.uncleanElection(t.is, pos)
@@ -176,10 +189,10 @@ func (p *Partition) lead(state partitionstate.LeaderAndISR, a assignment, now ti
 	var start partitionstate.LeaderStart
 	start, t.applied = p.state.BecomeLeader(state, p.Positions().End, now)
 	t.is = p.state.Role()
-	var aborted []abortedTransaction
+	var began epochStart
 	// The log of a mirror has only the source's epochs and markers. Its next batch would have a lower epoch than this one.
 	if start.NewEpoch && state.Mirror == partitionstate.Writable {
-		aborted, err = p.startEpoch(a)
+		began, err = p.startEpoch(a)
 	}
 	// The role is published only once the log has the epoch, so that every request in this role finds it there.
 	if t.applied && err == nil {
@@ -192,7 +205,11 @@ func (p *Partition) lead(state partitionstate.LeaderAndISR, a assignment, now ti
 	}
 	p.mu.Unlock()
 	p.roleMu.Unlock()
-	p.recordAborted(aborted)
+	p.recordAborted(began.aborted)
+	t.gap = began.gap
+	if t.gap != nil {
+		p.m.o.Ledger.Record(p.m.o.Logger, events.Entry{Topic: p.topic, Partition: &p.id, Reason: events.OffsetsSkipped, Info: *t.gap})
+	}
 	if isTransient(err) {
 		p.wait.all() // it may have led the previous epoch
 		return transition{}, err
@@ -207,21 +224,33 @@ func (p *Partition) lead(state partitionstate.LeaderAndISR, a assignment, now ti
 	return t, nil
 }
 
-// startEpoch adds the leader epoch of a to the log, and aborts the transactions that no coordinator will end. The caller
-// holds Manager.applying, roleMu and mu.
-func (p *Partition) startEpoch(a assignment) (aborted []abortedTransaction, err error) {
+// epochStart is what startEpoch has appended. Its events are recorded once no lock is held.
+type epochStart struct {
+	aborted []abortedTransaction
+	gap     *events.GapInfo // nil if there is none
+}
+
+// startEpoch adds the leader epoch of a to the log, aborts the transactions that no coordinator will end, and skips the offsets
+// of lost records. The caller holds Manager.applying, roleMu and mu.
+func (p *Partition) startEpoch(a assignment) (began epochStart, err error) {
 	leaderEpoch := a.state.LeaderEpoch
+	gapEnd := p.neededGapEnd(a.state.Gap)
 	if _, err := p.log().BecomeLeader(leaderEpoch); err != nil {
-		return nil, err
+		return began, err
 	}
 	if promotion := promotionOf(p.m.applied, a); promotion != nil {
-		aborted, err = p.takeOverFromSource(p.m.applied, promotion, leaderEpoch)
+		began.aborted, err = p.takeOverFromSource(p.m.applied, promotion, leaderEpoch)
 		if err != nil {
-			return aborted, err
+			return began, err
 		}
 	}
 	ofDeletedTopic, err := p.abortDeletedTransactions(a.state.Undelete, leaderEpoch)
-	return append(aborted, ofDeletedTopic...), err
+	began.aborted = append(began.aborted, ofDeletedTopic...)
+	if err != nil {
+		return began, err
+	}
+	began.gap, err = p.appendGap(gapEnd, leaderEpoch)
+	return began, err
 }
 
 // awaitRecords enters kind, which is RoleFollower or RoleElected. The role changes even if there is an error.

@@ -57,6 +57,7 @@ func (m *Manager) schedule() {
 				}
 				m.retain()
 			}
+			m.reclaimKept(now)
 			m.o.Dirs.Housekeep(now)
 			m.retryUnopened()
 			m.retryPostponed()

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
@@ -31,6 +32,11 @@ func (a *brokerAPI) describeApplications(_ *network.Request, _ call.None) (exten
 		}
 	}
 	return declared, nil
+}
+
+// readerPositions serves call.ReaderPositions.
+func (a *brokerAPI) readerPositions(r *network.Request, _ call.None) (extension.ReaderPositions, error) {
+	return coordinator.ReaderPositions(r.Context(), a.Groups, a.ShareCoordinator), nil
 }
 
 // possibleWriters returns the names of the applications that may have made a write.

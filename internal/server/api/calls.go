@@ -36,6 +36,7 @@ var brokerCalls = bySpec(
 	handleCall(call.PurgeOwner, (*brokerAPI).purge),
 	handleCall(call.ReportFailure, (*brokerAPI).recordBrokerFailure),
 	handleCall(call.Applications, (*brokerAPI).describeApplications),
+	handleCall(call.ReaderPositions, (*brokerAPI).readerPositions),
 	handleCall(call.Incidents, (*brokerAPI).describeIncidents),
 	handleCall(call.WatchExchange, (*brokerAPI).exchangeIncidents),
 	handleCall(call.TestNotification, (*brokerAPI).testNotification),

@@ -99,6 +99,7 @@ func (a *brokerAPI) fetch(
 		MaxWait:   time.Duration(req.MaxWaitMillis) * time.Millisecond,
 		Isolation: partitionstate.Isolation(req.IsolationLevel), RackID: req.Rack, Client: r.ConnID,
 		Idle: session.Idle(), SkipEmpty: req.ReplicaID < 0 && req.Version < emptyBatchFetch,
+		HideFinalGap: req.ReplicaID == partitionstate.ConsumerID && isApplication(r.SoftwareName, r.ClientID),
 	}
 	if !r.FromBroker() {
 		query.Turn = r.ReadTurn

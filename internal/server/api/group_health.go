@@ -80,7 +80,7 @@ func (a *brokerAPI) addBacklog(
 // topic, so that `stele doctor` changes nothing and needs only DESCRIBE.
 func (a *brokerAPI) groupEvents(r *network.Request, _ call.None) ([]*events.Event, error) {
 	recorded := a.Ledger.OfKinds(events.MemberJoined, events.MemberLeft, events.Rebalance, events.OutOfRange,
-		events.OffsetReset, events.OffsetRemoved, events.LogStart, events.Admin, events.UncleanElection, events.Disk)
+		events.OffsetReset, events.OffsetRemoved, events.LogStart, events.Admin, events.UncleanElection, events.Disk, events.Gap)
 	resetTopics := map[string]bool{}
 	for _, e := range recorded {
 		if e.Kind == events.OutOfRange {
@@ -92,7 +92,7 @@ func (a *brokerAPI) groupEvents(r *network.Request, _ call.None) ([]*events.Even
 		isDeletion := e.Kind == events.LogStart || e.Reason == events.RecordsDeleted
 		explainsReset := isDeletion || e.Kind == events.UncleanElection || e.Reason == events.SegmentDamaged
 		isRelevant := e.Group != "" || e.Kind == events.OutOfRange || e.Kind == events.OffsetReset ||
-			e.Reason == events.TopicDeleted || (explainsReset && resetTopics[e.Topic])
+			e.Kind == events.Gap || e.Reason == events.TopicDeleted || (explainsReset && resetTopics[e.Topic])
 		if isRelevant && e.Kind == events.Disk {
 			// permitsEvent would hide it for its path, which a client with DESCRIBE on the cluster may see.
 			return !permitsTopic(r, security.Describe, e.Topic)

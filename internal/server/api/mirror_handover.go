@@ -125,9 +125,11 @@ const RecordCommandSoftware = extension.AdminSoftware + "-records"
 // isTurnedAway reports whether a client is an application that must use another cluster. This protects against
 // accidents, and is no access control: the topics reject the writes of every client.
 func (a *brokerAPI) isTurnedAway(software, clientID string) bool {
-	if !a.image().ClosedToApplications() {
-		return false
-	}
+	return a.image().ClosedToApplications() && isApplication(software, clientID)
+}
+
+// isApplication reports whether a client is neither a broker nor a command that operates or inspects the cluster.
+func isApplication(software, clientID string) bool {
 	// `stele consume` may inspect a standby. With --group it is an application, and has another client ID.
 	isConsumeCommand := software == extension.ConsumerSoftware && clientID == extension.CommandClientID
 	return software != extension.AdminSoftware && software != rpc.DefaultSoftwareName && !isConsumeCommand

@@ -85,6 +85,14 @@ func (a *brokerAPI) addReplication(r *network.Request, status *extension.NodeSta
 			status.HeldByFuture = append(status.HeldByFuture, held)
 		}
 	}
+	for _, wait := range a.Replicas.RetentionWaits() {
+		if len(status.RetentionWaits) < extension.MaxListed && permitsTopic(r, security.Describe, wait.Topic) {
+			if !permitsGroup(r, security.Describe, wait.Group) && wait.Group != "" {
+				wait.Group = wait.Application // the name of an application is no secret; see describeApplications
+			}
+			status.RetentionWaits = append(status.RetentionWaits, wait)
+		}
+	}
 	status.Acknowledged = a.image().ClusterState().Acknowledged
 }
 

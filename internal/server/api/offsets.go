@@ -21,7 +21,7 @@ import (
 func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest) *kmsg.ListOffsetsResponse {
 	query := replica.ListOffsetsRequest{
 		ReplicaID: req.ReplicaID, Isolation: partitionstate.Isolation(req.IsolationLevel), Version: req.Version, Client: r.ConnID,
-		Scheduler: r.CPU(),
+		Scheduler: r.CPU(), HideFinalGap: isApplication(r.SoftwareName, r.ClientID),
 	}
 	// Other replica ids reveal offsets above the high watermark and those of followers, as DescribeLogDirs does.
 	if req.ReplicaID != partitionstate.ConsumerID && !permitsCluster(r, security.ClusterAction) &&

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/clock"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/metadata"
@@ -64,6 +65,8 @@ type Options struct {
 	// ElectsUncleanly reports whether a topic has unclean.leader.election.enable.
 	ElectsUncleanly func(image *metadata.Image, topic string) bool
 	Logger          *slog.Logger
+	// Clocks, unless it is nil, gets the times of the other brokers.
+	Clocks *clock.Majority
 }
 
 // Broker manages this node's broker role in the cluster. Create it with New, then call Start once.

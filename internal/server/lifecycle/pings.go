@@ -122,6 +122,7 @@ func (p *pinger) run(ctx context.Context) {
 	for range chans.Ticks(ctx, pingInterval) {
 		image := p.broker.Image()
 		p.update(ctx, image)
+		p.broker.reviewClocks(image)
 		targets := *p.targets.Load()
 		needsAll := p.broker.lease.tick(image, targets)
 		changed := false
@@ -239,6 +240,7 @@ func (p *pinger) pingOnce(ctx context.Context, link *pingLink, t *target) error 
 		return err
 	}
 	versions := resp.(*kmsg.ApiVersionsResponse)
+	p.broker.observeClock(t.id, versions)
 	t.missed.Store(0)
 	t.reached.Store(extension.AcknowledgesBroker(versions))
 	reply := extension.PingReplyOf(versions)

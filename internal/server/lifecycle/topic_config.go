@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -20,6 +21,9 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 	own := layers.EffectiveBroker()
 	c := log.NewConfig(values, own)
 	c.PausedUntil = retentionPause(image, topic)
+	if !kafka.OwnedByCluster(topic) && image.Applications().HoldRecords(topic) {
+		c.ReaderWaitMs = extension.ReaderWaitMs(values.Long(config.TopicRetentionReaderWaitMs), c.RetentionMs)
+	}
 	tiering := tierConfig(values, &c)
 	// After tierConfig, because a tiered mirror still removes its local copies of uploaded records.
 	followSource(image, topic, &c)
@@ -62,7 +66,7 @@ func followSource(image *metadata.Image, name string, c *log.Config) {
 	mirror := image.MirroredTopic(topic.ID)
 	c.FollowsLogStart = true
 	c.CompactionHeld = mirror.HoldsCompaction()
-	c.RetentionMs, c.RetentionBytes = -1, -1
+	c.RetentionMs, c.RetentionBytes, c.ReaderWaitMs = -1, -1, 0
 	if link, linked := image.MirrorLinkOf(mirror); linked && link.RetentionMs > 0 && !mirror.Kept() {
 		c.RetentionMs = link.RetentionMs
 	}

@@ -52,6 +52,7 @@ func (s *Server) handleApiVersions(r *Request) Response {
 		r.conn.broker = extension.ClaimedBroker(req)
 		if r.conn.broker != nil {
 			extension.AcknowledgeBroker(resp)
+			extension.SetClock(resp, s.opts.Clock())
 			if reply := s.opts.PingReply(); reply != nil {
 				reply.AddTo(resp)
 			}

@@ -41,6 +41,8 @@ type Options struct {
 	CheckClient func(software, clientID string) error
 	// PingReply returns what ApiVersions tells another broker, or nil. It may be nil, and must not block.
 	PingReply func() *extension.PingReply
+	// Clock returns the time that ApiVersions tells another broker. nil means time.Now.
+	Clock func() time.Time
 	// MayLogInLater is called after a failed SASL login on a broker listener, with the client's software name. If it
 	// returns true, the connection is closed without a response, so that the client tries again. It may be nil, and
 	// must not block.
@@ -98,6 +100,9 @@ func (o Options) withDefaults() Options {
 	setDefault(&o.MaxInFlightBytes, 8<<20)
 	if o.IsBroker == nil {
 		o.IsBroker = func(extension.BrokerIdentity) bool { return false }
+	}
+	if o.Clock == nil {
+		o.Clock = time.Now
 	}
 	if o.PingReply == nil {
 		o.PingReply = func() *extension.PingReply { return nil }

@@ -72,7 +72,7 @@ func (l *Log) Validate(records []byte, o *AppendOptions, scheduler record.Schedu
 		return v
 	}
 	opts := validateOptions(v.config, o)
-	opts.Now, opts.Scheduler = l.now().UnixMilli(), scheduler
+	opts.Now, opts.Scheduler = l.o.Clocks.Later(l.now()).UnixMilli(), scheduler
 	v.info, v.err = record.ValidateForAppend(batch, opts)
 	return v
 }
@@ -109,11 +109,12 @@ type batchInfo struct {
 	base, last   int64
 	epoch        int32
 	maxTimestamp int64
+	isGap        bool
 }
 
 func describeBatch(b record.Batch, at int) batchInfo {
 	return batchInfo{at: at, size: len(b), base: b.BaseOffset(), last: b.LastOffset(), epoch: b.PartitionLeaderEpoch(),
-		maxTimestamp: b.MaxTimestamp()}
+		maxTimestamp: b.MaxTimestamp(), isGap: b.IsGap()}
 }
 
 // AppendAsLeader validates one batch, assigns its offsets and leader epoch, and appends it. It may modify records in
@@ -548,6 +549,10 @@ func (l *Log) mustRoll(b *batchInfo, size int64) bool {
 		// A new segment would have no more room than this one.
 		return false
 	}
+	if b.isGap {
+		// Retention must not delete a gap together with the older records; see gap.go.
+		return true
+	}
 	c := l.config.Load()
 	segmentFull := size > int64(c.SegmentBytes)-int64(b.size)
 	indexFull := !l.indexHasSpace(0)
@@ -563,7 +568,7 @@ func (l *Log) tooOld(b *batchInfo, c *Config) bool {
 		return saturate.Add(b.maxTimestamp, -first) > limit
 	}
 	// Without a timestamp to compare with, the broker's clock decides.
-	return l.active.size > 0 && l.now().UnixMilli()-l.activeMeta.created.UnixMilli() > limit
+	return l.activeHasRecords() && l.now().UnixMilli()-l.activeMeta.created.UnixMilli() > limit
 }
 
 // roll seals the active segment and starts a new one at base.
@@ -678,7 +683,7 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 	vfs.Failpoint("log-append-written")
 
 	stage = stageCommitting
-	wall := l.now().UnixMilli()
+	wall := l.agreedNow().UnixMilli()
 	known := len(l.producers.table.ByID)
 	for i := range batches {
 		b := record.Batch(data[batches[i].at-batches[0].at:][:batches[i].size])
@@ -690,7 +695,7 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 	}
 	if len(l.producers.table.ByID) > known && l.overProducerLimit() {
 		// A follower cannot reject a producer that its leader has admitted, so it can only evict idle ones.
-		l.producers.evictIdle(l.now(), l.o.Producers)
+		l.producers.evictIdle(l.agreedNow(), l.o.Producers)
 	}
 	l.active = st
 	l.activeMeta = meta

@@ -273,6 +273,9 @@ func (f *filter) emptied(b record.Batch) record.Batch {
 	case b.IsSalvaged():
 		// A replica that still has these records must not take their absence for compaction; see repairing.copyPrefix.
 		return b
+	case b.IsGap():
+		// Without its mark, the gap would count as lag.
+		return b
 	case f.lastOfItsProducer(b), b.NextOffset() == f.uncleanable:
 		// Apache Kafka keeps these headers too, for the producer's last sequence and for the last cleaned offset.
 		return record.EmptyBatch(b)

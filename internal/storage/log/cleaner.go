@@ -167,7 +167,7 @@ func (c *Cleaner) Stats() CleanerStats {
 
 // CleanOne compacts the dirtiest eligible log and reports whether a pass completed.
 func (c *Cleaner) CleanOne(ctx context.Context) (cleaned bool, err error) {
-	now := c.now()
+	now := c.dirs.o.Clocks.Agree(c.now())
 	for _, l := range c.dirs.Logs() {
 		if err := l.rollIfOverdue(now); err != nil {
 			c.dirs.o.Logger.Warn("failed to close a segment that is past max.compaction.lag.ms; this will be retried",
@@ -229,7 +229,7 @@ func (c *Cleaner) pass(ctx context.Context, l *Log, d Dirtiness, now time.Time) 
 	c.stats.Passes++
 	c.stats.BytesRead += result.BytesBefore
 	c.stats.BytesWritten += result.BytesAfter
-	c.stats.LastPass = c.now().Sub(now)
+	c.stats.LastPass = c.dirs.o.Clocks.Agree(c.now()).Sub(now)
 	c.stats.LastTime = c.now()
 	c.mu.Unlock()
 	return true, c.failed(ld, c.dirs.saveCleanedTo(ld))

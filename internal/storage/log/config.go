@@ -56,6 +56,7 @@ type Config struct {
 	Cleanup               Cleanup
 	RetentionMs           int64 // -1: unlimited
 	RetentionBytes        int64 // -1: unlimited
+	ReaderWaitMs          int64 // how much longer than RetentionMs a record is kept for a declared reader
 	Tiered                bool  // package tier applies retention, because it spans both tiers
 	PausedUntil           int64 // neither retention nor compaction runs before this time
 	CompactionHeld        bool  // compaction does not run
@@ -75,7 +76,7 @@ type Config struct {
 }
 
 // NewConfig returns the Config for the effective settings of a topic and of its broker. It leaves Tiered,
-// PausedUntil, CompactionHeld, FollowsLogStart and Owner unset, because they depend on more than the settings.
+// ReaderWaitMs, PausedUntil, CompactionHeld, FollowsLogStart and Owner unset, because they depend on more than the settings.
 func NewConfig(topic config.TopicValues, broker config.BrokerValues) Config {
 	c := Config{
 		SegmentBytes:       int32(topic.Int(config.TopicSegmentBytes)),

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/clock"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -39,6 +40,7 @@ type DirsOptions struct {
 	// RecoveryThreads is how many logs are opened at once per directory; 0 means 2.
 	RecoveryThreads int
 	Now             func() time.Time
+	Clocks          *clock.Majority // see Options.Clocks
 	Logger          *slog.Logger
 	Ledger          *events.Ledger // nil: events are only logged
 	OnEvent         func(Event)
@@ -551,7 +553,7 @@ func (d *Dirs) options(ld *logDir, tp kafka.TopicPartition, dir string, topicID 
 // share initializes ld.shared.
 func (d *Dirs) share(ld *logDir) {
 	ld.shared = Options{
-		FS: d.o.FS, Now: d.o.Now, Logger: d.o.Logger, Ledger: d.o.Ledger, OnEvent: d.o.OnEvent,
+		FS: d.o.FS, Now: d.o.Now, Clocks: d.o.Clocks, Logger: d.o.Logger, Ledger: d.o.Ledger, OnEvent: d.o.OnEvent,
 		OnOffline: func(se *StorageError) {
 			// This runs with Log.mu held and MarkOffline locks every log, so defer it.
 			d.enqueue(func() { d.MarkOffline(ld.path, se) })

@@ -504,7 +504,7 @@ func (d *Dirs) Housekeep(now time.Time) {
 		d.startWriteBack(ld)
 		// The next call retries. A lack of file descriptors is no reason to delete records, because that would not help.
 		noSpaceForNotes := IsFull(d.saveNotes(ld))
-		d.purgeDiscarded(ld, now, noSpaceForNotes)
+		d.purgeDiscarded(ld, d.o.Clocks.Agree(now), noSpaceForNotes)
 		d.forgetDeletedCorruptFiles(ld)
 		due := now
 		if ld.lowSpace.Load() {

@@ -112,7 +112,7 @@ func (l *Log) startDiscarding(from, to, bytes int64, cause string) (*discarding,
 }
 
 // ReportLostRecords records that the committed offsets from the log end offset up to highWatermark are lost, if there
-// are any. Call it when the log is about to assign those offsets again. It emits EventRecovered, and Dirs.Discarded
+// are any. Call it when the log is about to continue without them. It emits EventRecovered, and Dirs.Discarded
 // lists the loss for the grace period. An I/O error other than a full disk takes the directory offline.
 func (l *Log) ReportLostRecords(highWatermark int64) error {
 	l.mu.Lock()
@@ -142,7 +142,7 @@ func (l *Log) saveNote(note Discarded) (*discarding, error) {
 	}
 	note.Topic = l.o.Topic
 	note.Partition = l.o.Partition
-	note.Time = l.now().UnixMilli()
+	note.Time = l.o.Clocks.Stamp(l.now()).UnixMilli()
 	note.Dir = filepath.Join(l.logDir, suffixedName(l.tp(), deleteSuffix))
 	err := l.o.FS.MkdirAll(note.Dir, 0o755)
 	if err == nil {
@@ -221,7 +221,7 @@ func (l *Log) noteDeletion(dir, cause string, restorable *Restorable) (*Discarde
 	}
 	note := &Discarded{
 		Topic: l.o.Topic, Partition: l.o.Partition, From: v.LocalLogStartOffset, To: v.EndOffset, Bytes: v.Size,
-		Time: l.now().UnixMilli(), Cause: cause, Requested: true, Restorable: restorable, Dir: dir,
+		Time: l.o.Clocks.Stamp(l.now()).UnixMilli(), Cause: cause, Requested: true, Restorable: restorable, Dir: dir,
 	}
 	if restorable != nil {
 		// The log cannot be opened again without its note, which must therefore survive a power loss.

@@ -66,6 +66,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/clock"
 	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -101,9 +102,11 @@ type Options struct {
 	// than return a log that ends below RecoveryPoint.
 	LastCopy bool
 
-	Now    func() time.Time // nil: time.Now
-	Logger *slog.Logger     // nil: slog.Default()
-	Ledger *events.Ledger   // nil: events are only logged
+	Now func() time.Time // nil: time.Now
+	// Clocks corrects every time by which records, producers or discarded records expire. It may be nil.
+	Clocks *clock.Majority
+	Logger *slog.Logger   // nil: slog.Default()
+	Ledger *events.Ledger // nil: events are only logged
 	// OnEvent is called synchronously for each Event, also for those that are not recorded in Ledger, possibly with
 	// Log.mu held. The broker counts them for its metrics.
 	OnEvent func(Event)
@@ -191,8 +194,10 @@ type openedState struct {
 // retentionState is what one retention pass leaves for the next.
 type retentionState struct {
 	pendingDeletes []pendingDelete
-	blockedSegment int64        // segment base of the last EventHeldByFuture, or -1
-	heldUntil      atomic.Int64 // see Log.HeldByFuture
+	blockedSegment int64                         // segment base of the last EventHeldByFuture, or -1
+	heldUntil      atomic.Int64                  // see Log.HeldByFuture
+	neededFrom     atomic.Int64                  // see Log.SetNeededFrom
+	kept           atomic.Pointer[[]KeptSegment] // see Log.KeptForReaders
 }
 
 // loadedState lets Close detect that a log is unchanged since it was opened.
@@ -231,6 +236,9 @@ type pendingDelete struct {
 }
 
 func (l *Log) now() time.Time { return l.o.Now() }
+
+// agreedNow is the time of most brokers.
+func (l *Log) agreedNow() time.Time { return l.o.Clocks.Agree(l.now()) }
 
 // Topic returns the topic name.
 func (l *Log) Topic() string { return l.o.Topic }

@@ -106,7 +106,7 @@ func (l *Log) admitsProducer(id int64) bool {
 	if l.producers.table.ByID[id] != nil || !l.overProducerLimit() {
 		return true
 	}
-	l.producers.evictIdle(l.now(), l.o.Producers)
+	l.producers.evictIdle(l.agreedNow(), l.o.Producers)
 	return !l.overProducerLimit()
 }
 
@@ -205,7 +205,7 @@ func (l *Log) OldestTxn() (ms int64, ok bool) {
 func (l *Log) ExpireProducers() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	now, expiration := l.now().UnixMilli(), l.config.Load().ProducerExpirationMs
+	now, expiration := l.agreedNow().UnixMilli(), l.config.Load().ProducerExpirationMs
 	expired := l.producers.table.Expire(now, expiration)
 	l.producers.guards.expire(now, expiration)
 	if l.closed {
@@ -215,7 +215,7 @@ func (l *Log) ExpireProducers() int {
 	l.producers.publishCount(l.o.Producers)
 	if l.overProducerLimit() {
 		// A partition that gets no new producers would otherwise keep its idle ones at the expense of the others.
-		l.producers.evictIdle(l.now(), l.o.Producers)
+		l.producers.evictIdle(l.agreedNow(), l.o.Producers)
 	}
 	l.producers.idle.Store(int32(l.producers.table.Idle(now, producerIdleTime.Milliseconds())))
 	return expired

@@ -8,7 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/storage/segment"
 )
 
-// Compaction and salvage leave batches that have offsets but no records. Such batches are legal, but two clients fail on them.
+// Compaction, salvage and gaps leave batches that have offsets but no records. Such batches are legal, but two clients fail on them.
 // KafkaJS repeats its fetch for ever if a response has only empty batches. kafka-go takes the bytes after two empty batches in
 // a row for a record.
 
@@ -24,6 +24,9 @@ func (v *View) ReadPastEmpty(offset, bound int64, maxBytes int, minOneBatch bool
 	}
 	return v.Read(v.skipEmpty(offset, bound), bound, maxBytes, minOneBatch)
 }
+
+// StartsEmpty reports whether the first batch of d has no records.
+func (d Data) StartsEmpty() bool { return d.startsEmpty }
 
 // BeforeEmptyRun shortens d so that it does not have two empty batches in a row.
 func (d Data) BeforeEmptyRun() Data {

@@ -278,7 +278,7 @@ func (d *loader) rebuildTxnIndex(i int) error {
 		return err
 	}
 	st.txns = nil
-	return replaySegment(l.o.Dir, &p, seg, st, seg.base, st.end, l.now().UnixMilli(), func(e index.TxnEntry) {
+	return replaySegment(l.o.Dir, &p, seg, st, seg.base, st.end, l.agreedNow().UnixMilli(), func(e index.TxnEntry) {
 		st.txns = append(st.txns, e)
 	})
 }

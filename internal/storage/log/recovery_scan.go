@@ -149,7 +149,7 @@ func (d *loader) recoverSegment(i int, order *scanOrder) (invalid int64, err err
 	}
 	batches := &segment.BatchScanner{File: seg.file, End: size}
 	order.next = max(order.next, seg.base)
-	wall := l.now().UnixMilli()
+	wall := l.agreedNow().UnixMilli()
 	interval := int64(l.config.Load().IndexIntervalBytes)
 	var sinceIndexEntry, reported int64
 	for {

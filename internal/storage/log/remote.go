@@ -118,7 +118,7 @@ func (l *Log) LocalRetentionEnd(now time.Time, retentionMs, retentionBytes int64
 		n++
 	}
 	end := l.list.segs[n].base
-	onlyActiveIsLeft := n == last && l.active.size > 0
+	onlyActiveIsLeft := n == last && l.activeHasRecords()
 	if onlyActiveIsLeft && l.hw == l.leo && due(last) {
 		// On a full disk the roll fails, but the sealed segments must still be reported, since deleting them frees
 		// space.
@@ -331,7 +331,7 @@ func (l *Log) StartAfterRemote(r Remote, snapshot []byte, reason string, disposa
 	// A snapshot has no activity times. Count its producers as active now, so that one that is retrying does not
 	// expire.
 	for _, st := range producers.ByID {
-		st.LastSeen = max(st.LastSeen, l.now().UnixMilli())
+		st.LastSeen = max(st.LastSeen, l.agreedNow().UnixMilli())
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

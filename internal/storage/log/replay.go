@@ -144,7 +144,7 @@ func (l *Log) replayProducers(
 	}
 	from = max(from, l.replayStart()) // earlier data may not be on disk
 	// Activity times are not persisted. Reset them to now, so that a restart cannot expire a producer that is retrying.
-	wall := l.now().UnixMilli()
+	wall := l.agreedNow().UnixMilli()
 	for _, st := range p.ByID {
 		st.LastSeen = max(st.LastSeen, wall)
 	}

@@ -66,6 +66,7 @@ func (l *Log) Retain(now time.Time) (int, error) {
 	if err := l.usable(); err != nil {
 		return 0, err
 	}
+	now = l.o.Clocks.Agree(now)
 	c := l.config.Load()
 	l.retention.heldUntil.Store(l.findFutureHold(c, now.UnixMilli()))
 	// Segments below the log start offset are deleted whatever the cleanup policy is.
@@ -76,9 +77,10 @@ func (l *Log) Retain(now time.Time) (int, error) {
 		}
 		return l.list.segs[i+1].base <= l.logStart
 	})
-	// Package tier applies the limits to a tiered log, because they span both tiers.
-	limitsApply := c.Cleanup.Deletes() && !c.Tiered && !c.Paused(now)
-	if err != nil || !limitsApply {
+	if !c.limitsApply(now) && !c.Tiered {
+		l.SetKeptForReaders(nil)
+	}
+	if err != nil || !c.limitsApply(now) {
 		return deleted, err
 	}
 	bySize, err := l.retainBytes(c)
@@ -87,7 +89,14 @@ func (l *Log) Retain(now time.Time) (int, error) {
 		return deleted, err
 	}
 	byAge, err := l.retainAge(c, now.UnixMilli())
+	l.SetKeptForReaders(l.findKept(c, now.UnixMilli()))
 	return deleted + byAge, err
+}
+
+// limitsApply reports whether the log itself applies retention.ms and retention.bytes. Package tier applies them to a tiered log,
+// because they span both tiers.
+func (c *Config) limitsApply(now time.Time) bool {
+	return c.Cleanup.Deletes() && !c.Tiered && !c.Paused(now)
 }
 
 // retainBytes applies retention.bytes. The caller holds mu.
@@ -114,8 +123,13 @@ func (l *Log) retainAge(c *Config, nowMs int64) (deleted int, err error) {
 			// A timestamp far in the future keeps this segment and all later ones, which can fill the disk.
 			l.heldByFuture(l.list.segs[i].base, largest)
 		}
-		return nowMs-largest > c.RetentionMs
+		return nowMs-largest > c.RetentionMs && !l.waitsForReaders(i, c, nowMs)
 	})
+}
+
+// isPastRetention reports whether segment i breaches retention.ms. The caller holds mu.
+func (l *Log) isPastRetention(i int, c *Config, nowMs int64) bool {
+	return c.RetentionMs >= 0 && nowMs-l.retentionTimestamp(i) > c.RetentionMs
 }
 
 func (l *Log) stateOf(i int) *segmentState {
@@ -183,22 +197,32 @@ func (l *Log) heldByFuture(base, largest int64) {
 		Cause: "max timestamp " + time.UnixMilli(largest).UTC().Format(time.RFC3339)})
 }
 
-// retainWhile deletes the oldest segments while they qualify and are below the high watermark.
-func (l *Log) retainWhile(cause string, qualifies func(i int) bool) (int, error) {
+// countDeletable returns how many of the oldest segments qualify and are below the high watermark.
+func (l *Log) countDeletable(qualifies func(i int) bool) int {
 	n, last := 0, len(l.list.segs)-1
 	for ; n <= last; n++ {
 		end := l.leo
 		if n < last {
 			end = l.list.segs[n+1].base
 		}
-		// An empty active segment would only be replaced by another. Deleting uncommitted records would move the log
-		// start offset past the high watermark (P2).
-		isEmptyActive := n == last && l.active.size == 0
+		// An empty active segment would only be replaced by another, and a gap keeps the positions in it in range. Deleting
+		// uncommitted records would move the log start offset past the high watermark (P2).
+		isEmptyActive := n == last && !l.activeHasRecords()
 		hasUncommitted := l.hw < end
 		if isEmptyActive || hasUncommitted || !qualifies(n) {
 			break
 		}
 	}
+	// A gap that another gap has followed is sealed without records. It too must wait for the next records.
+	for n > 0 && l.stateOf(n-1).isOnlyGap(l.list.segs[n-1].base) {
+		n--
+	}
+	return n
+}
+
+// retainWhile deletes the oldest segments while they qualify and are below the high watermark.
+func (l *Log) retainWhile(cause string, qualifies func(i int) bool) (int, error) {
+	n, last := l.countDeletable(qualifies), len(l.list.segs)-1
 	if n == 0 {
 		return 0, nil
 	}

@@ -64,7 +64,7 @@ func (l *Log) guardTxn(id int64, epoch int16, firstSequence int32, v2 bool) (Txn
 	if !v2 && !l.config.Load().TxnVerificationStrict {
 		return TxnGuard{}, nil
 	}
-	return TxnGuard{l.producers.guards.acquire(id, epoch, firstSequence, v2, l.o.Now)}, nil
+	return TxnGuard{l.producers.guards.acquire(id, epoch, firstSequence, v2, l.agreedNow)}, nil
 }
 
 // txnGuards has the pending transaction verifications, by producer ID. The zero value has none.

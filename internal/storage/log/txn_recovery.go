@@ -37,7 +37,7 @@ func (d *loader) rebuildLostTxnIndexes() error {
 	if err != nil {
 		return err
 	}
-	wall := l.now().UnixMilli()
+	wall := l.agreedNow().UnixMilli()
 	// The segments in between are replayed too, because a transaction can begin in any of them.
 	for i := first; i <= last; i++ {
 		seg, st := d.segs[i], &d.states[i]

@@ -75,7 +75,7 @@ func (d *Dirs) keepUnopened(ld *logDir, tp kafka.TopicPartition, path string, to
 		r := d.checkpointed(ld, tp, topicID)
 		note = Discarded{
 			Topic: tp.Topic, Partition: tp.Partition, From: max(r.LogStart, 0), To: max(r.RecoveryPoint, r.HighWatermark, 0),
-			Bytes: segmentBytes(d.o.FS, path), Time: d.o.Now().UnixMilli(), Cause: causeTopicDeleted, Requested: true,
+			Bytes: segmentBytes(d.o.FS, path), Time: d.o.Clocks.Stamp(d.o.Now()).UnixMilli(), Cause: causeTopicDeleted, Requested: true,
 			Restorable: r,
 		}
 		err = vfs.WriteFileAtomic(d.o.FS, filepath.Join(path, discardedNote), note.encode())

@@ -75,6 +75,9 @@ func (d *download) run() error {
 	if d.tiering == tieringOn && !d.isCopy() {
 		restoreRecords = d.continueTiered
 	}
+	if len(d.source.Parts) > 0 {
+		restoreRecords = d.downloadParts
+	}
 	if err := restoreRecords(); err != nil {
 		return err
 	}
@@ -500,7 +503,7 @@ func (d *download) endTransactions(local localLog) error {
 	})
 	var committed []int64
 	if err == nil && len(open) > 0 {
-		committed, err = d.committedAt(restoredEnd)
+		committed, err = d.committedAt(restoredEnd, open)
 	}
 	if err != nil {
 		return err
@@ -522,7 +525,10 @@ func (d *download) endTransactions(local localLog) error {
 
 // committedAt returns the producers, by their IDs in this log, whose transaction is open at the offset end and is known
 // to commit. Any other is aborted, so that no aborted record can become visible.
-func (d *download) committedAt(end int64) (producers []int64, err error) {
+func (d *download) committedAt(end int64, local []log.ProducerState) (producers []int64, err error) {
+	if parts := d.parts(); len(parts) > 0 {
+		return d.committedAfterPart(parts[len(parts)-1], end, local)
+	}
 	if d.position != nil {
 		for _, id := range d.source.Committed {
 			producers = append(producers, d.restoredID(id))

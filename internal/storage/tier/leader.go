@@ -152,6 +152,7 @@ func (w *worker) expire() error {
 	}
 	start, highWatermark := v.LogStartOffset, v.HighWatermark
 	notUploaded, err := v.SegmentsFrom(max(w.owned.End(), start))
+	wait := w.newReaderWait(&config, v, notUploaded)
 	v.Release()
 	if err != nil {
 		return err
@@ -174,6 +175,11 @@ func (w *worker) expire() error {
 		limit := Retention{Ms: config.RetentionMs, Bytes: config.RetentionBytes}
 		var retained int64
 		retained, pageErr = next.retainedStart(limit, now, tail, tailSize, w.readPage)
+		if config.ReaderWaitMs > 0 && retained > start {
+			// retention.bytes does not wait.
+			bySize, _ := next.retainedStart(Retention{Ms: -1, Bytes: limit.Bytes}, now, tail, tailSize, w.readPage)
+			retained = wait.limit(next, offsetRange{bySize, retained}, tail, now, w.readPage)
+		}
 		// Local segments can expire before they are committed, but the log start offset must not pass the high
 		// watermark.
 		if retained > start && retained <= highWatermark {
@@ -183,6 +189,9 @@ func (w *worker) expire() error {
 			}
 			next.expire(retained, w.deletionDue(config), w.readPage)
 		}
+	}
+	if err := w.reportKept(wait); err != nil {
+		return err
 	}
 	if next.LogStart == w.owned.LogStart {
 		return pageErr // nothing has expired, and an idle partition must not cost a write per round

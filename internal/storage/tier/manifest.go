@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -57,6 +59,12 @@ type Entry struct {
 // Lost reports whether the entry stands for records that an unclean election or an operator gave up. Consumers skip
 // them.
 func (e Entry) Lost() bool { return e.Object == "" }
+
+// isOnlyGap reports whether the entry has nothing but a gap. Retention deletes it only together with the records that follow,
+// because the positions in a gap must stay in range (P20).
+func (e Entry) isOnlyGap() bool {
+	return e.Size == record.HeaderSize && e.MaxTimestamp < 0 && e.End-e.Start >= extension.MinGap
+}
 
 func lostEntry(r offsetRange) Entry {
 	return Entry{Start: r.from, End: r.to, MaxTimestamp: -1, Partial: true}
@@ -470,7 +478,9 @@ func (m *Manifest) retainedStart(
 			if !limit.expires(e, size, nowMs) {
 				return false
 			}
-			start = e.End
+			if !e.isOnlyGap() {
+				start = e.End
+			}
 			size -= e.Size
 		}
 		return true

@@ -33,6 +33,7 @@ const (
 	Recovery        Kind = "recovery"          // a partition without a leader is waiting for a replica
 	ISRChange       Kind = "isr"               // a partition's ISR changed
 	Truncation      Kind = "truncation"        // a replica's log was truncated
+	Gap             Kind = "gap"               // a log that has lost its end continues at a higher offset
 	LogStart        Kind = "log-start"         // a replica's log start offset advanced
 	MemberJoined    Kind = "member-joined"     // a group has a new member
 	MemberLeft      Kind = "member-left"       // a member left its group or was removed
@@ -67,7 +68,7 @@ func Kinds() []Kind {
 		NodeChange,
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
 		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Access, Token, Denied,
-		Security, Throttle, Tier, Recovery, Undelivered, Rejected, OffsetReset, Transaction, Balancer, Mirror, Finding,
+		Security, Throttle, Tier, Recovery, Undelivered, Rejected, OffsetReset, Transaction, Balancer, Mirror, Finding, Gap,
 	}
 }
 

@@ -89,6 +89,17 @@ func (p TruncationInfo) describe(Reason) (Kind, Cost, string) {
 	return Truncation, Cost{Records: max(0, p.From-p.To), Bytes: p.Bytes}, ""
 }
 
+// GapInfo describes the offsets [From, To) that a leader has skipped (P20).
+type GapInfo struct {
+	From        int64 `detail:"from"`
+	To          int64 `detail:"to"`
+	LeaderEpoch int32 `detail:"leaderEpoch"`
+}
+
+func (p GapInfo) describe(Reason) (Kind, Cost, string) {
+	return Gap, Cost{}, "log continues at offset " + strconv.FormatInt(p.To, 10)
+}
+
 // LogStartInfo describes a move of the log start offset.
 type LogStartInfo struct {
 	From        int64 `detail:"from"`

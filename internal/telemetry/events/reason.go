@@ -37,6 +37,9 @@ const (
 	ResetAfterOutOfRange Reason = "reset-after-out-of-range" // a consumer moved after a fetch was out of range
 )
 
+// OffsetsSkipped is the reason of Gap.
+const OffsetsSkipped Reason = "offsets-skipped"
+
 // Reasons of MemberJoined, MemberLeft and Rebalance.
 const (
 	NewMember           Reason = "new-member"
@@ -231,6 +234,8 @@ var descriptions = map[Reason]string{
 	LogReset:      "log truncated fully and restarted at a new offset",
 	LogRecovered:  "log recovered",
 	LogStartMoved: "log start offset moved",
+
+	OffsetsSkipped: "lost records may have had these offsets, and no offset is used twice",
 
 	ResetAfterOutOfRange: "its previous fetch was out of range",
 

@@ -78,8 +78,8 @@ func TestTheBucketOfEveryVersionIsRestored(t *testing.T) {
 			}
 			for topic, state := range expected.Topics {
 				later := &kgo.Record{Topic: topic, Key: []byte("k"), Value: []byte("from a later version")}
-				if r, err := n.client(t).ProduceSync(t.Context(), later).First(); err != nil || r.Offset != state.End {
-					t.Errorf("%s: an append got offset %d, want %d: %v", topic, r.Offset, state.End, err)
+				if r, err := n.client(t).ProduceSync(t.Context(), later).First(); err != nil || r.Offset <= state.End {
+					t.Errorf("%s: an append got offset %d, want a gap after %d: %v", topic, r.Offset, state.End, err)
 				}
 			}
 		})

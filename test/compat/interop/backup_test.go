@@ -283,19 +283,23 @@ func (d *disaster) expectAuditUpTo(point time.Time) {
 	last := kgo.StringRecord("after the restore")
 	d.must(client.ProduceSync(d.ctx, last).FirstErr())
 	promised, _ := slices.BinarySearchFunc(d.acknowledged, point, time.Time.Compare)
-	d.t.Logf("%d of %d entries are restored; %d are older than the restore point", last.Offset, len(d.acknowledged), promised)
-	if promised == 0 || last.Offset < int64(promised) {
-		d.t.Fatalf("%d entries are restored, want the %d before the restore point, and at least one", last.Offset, promised)
-	}
-	for next := int64(0); next < last.Offset; {
+	// A gap lies between the restored entries and the new record, so the offset of that record does not count them.
+	restored := 0
+	for reachedLast := false; !reachedLast; {
 		fetches := client.PollFetches(d.ctx)
 		d.must(fetches.Err())
 		for _, r := range fetches.Records() {
-			if next < last.Offset {
-				d.must(expect(fmt.Sprint("offset ", r.Offset), string(r.Value), fmt.Sprint("entry-", next)))
+			if r.Offset == last.Offset {
+				reachedLast = true
+				break
 			}
-			next++
+			d.must(expect(fmt.Sprint("offset ", r.Offset), string(r.Value), fmt.Sprint("entry-", restored)))
+			restored++
 		}
+	}
+	d.t.Logf("%d of %d entries are restored; %d are older than the restore point", restored, len(d.acknowledged), promised)
+	if promised == 0 || restored < promised {
+		d.t.Fatalf("%d entries are restored, want the %d before the restore point, and at least one", restored, promised)
 	}
 	err := client.ProduceSync(d.ctx, &kgo.Record{Topic: "jobs"}).FirstErr()
 	if !errors.Is(err, kerr.TopicAuthorizationFailed) {

@@ -11,7 +11,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // The consumer's leader epoch cases run on three Stele brokers and on three Kafka brokers.
@@ -64,13 +67,32 @@ func (s *stage) readTo(a *assigned, offset int64) (first *consumer.Record, reset
 	return nil, nil
 }
 
-// expectResume checks that the consumer resumes at offset after one reset event with the given cause, or none if cause
-// is "".
+// firstRecordFrom returns the offset of the first record at or after an offset. On Stele, that skips the gap of an election.
+func (s *stage) firstRecordFrom(topic string, offset int64) int64 {
+	s.t.Helper()
+	client := s.connect(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(offset)}}))
+	defer client.Close()
+	fetches := client.PollRecords(s.timeoutContext(), 1)
+	s.must(fetches.Err())
+	return fetches.Records()[0].Offset
+}
+
+// hasGaps reports whether the nodes are Stele's, whose logs never use the offset of a lost record again.
+func (s *stage) hasGaps() bool {
+	_, isStele := s.nodes[0].(*stele)
+	return isStele
+}
+
+// expectResume checks that the consumer resumes with the first record from offset on, after one reset event with the given
+// cause, or none if cause is "".
 func (s *stage) expectResume(
 	a *assigned, offset int64, cause consumer.Cause,
 ) (*consumer.Record, []consumer.ResetEvent) {
 	s.t.Helper()
 	r, resets := s.readTo(a, 0)
+	if s.hasGaps() && r.Offset >= extension.MinGap {
+		offset = s.firstRecordFrom(a.at.Topic, offset)
+	}
 	if r.Offset != offset || len(resets) != min(1, len(cause)) || (cause != "" && resets[0].Cause != cause) {
 		s.t.Fatalf("went on at %d after %v, not at %d after %q", r.Offset, resets, offset, cause)
 	}
@@ -108,7 +130,7 @@ var forks = []fork{
 		s.must(unless(errors.As(err, &cut), err))
 		s.must(a.SeekToNearest(a.at))
 		r, _ := s.readTo(a, 0)
-		s.must(unless(r.Offset == 900, r))
+		s.must(unless(r.Offset == s.firstRecordFrom(a.at.Topic, 900), r))
 	}},
 	{"E095_moved_as_far_as_was_read_of_the_older_epoch", 650, 50, 350, consumer.ResetLatest,
 		func(s *stage, a *assigned) {
@@ -118,6 +140,10 @@ var forks = []fork{
 		}},
 	{"E096_a_longer_stranger_is_found_out", 50, 70, 50, consumer.ResetLatest, func(s *stage, a *assigned) {
 		s.expectResume(a, 50, consumer.CauseTruncated)
+		if s.hasGaps() { // the commit is beyond all 120 records of the older epoch
+			s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 120, consumer.CauseTruncated)
+			return
+		}
 		s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 100, consumer.CauseHistoryDiffers)
 	}},
 	{"E096_an_epoch_looked_up_in_an_empty_reign_is_no_cut", 1000, 0, 0, consumer.ResetLatest,
@@ -131,16 +157,17 @@ var forks = []fork{
 		func(s *stage, a *assigned) {
 			s.deleteBelow(a.at.Topic, 0, 1000)
 			s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 1000, "")
-			s.deleteBelow(a.at.Topic, 0, 1200)
-			s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 1200, consumer.CauseBelowLogStart)
+			start := s.firstRecordFrom(a.at.Topic, 1000) + 200
+			s.deleteBelow(a.at.Topic, 0, start)
+			s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), start, consumer.CauseBelowLogStart)
 		}},
 	{"E100_beyond_the_end_with_and_without_an_epoch", 500, 0, 500, consumer.ResetLatest, func(s *stage, a *assigned) {
 		s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 500, consumer.CauseTruncated)
-		s.commit(a.at.Topic, a.at.Topic, 1000, -1)
+		s.commit(a.at.Topic, a.at.Topic, s.firstRecordFrom(a.at.Topic, 500)+500, -1)
 		s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 0, consumer.CauseAboveLogEnd)
 	}},
 	{"a_bare_offset_gets_the_epoch_of_the_record_before", 90, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) {
-		for _, offset := range []int64{89, 90} { // the last record of one epoch, and the first of another
+		for _, offset := range []int64{89, s.firstRecordFrom(a.at.Topic, 90)} { // the last record of one epoch, and the first of another
 			s.must(a.Seek(a.at, consumer.Position{Offset: offset}))
 			r, _ := s.readTo(a, offset)
 			other := s.assign(a.at.Topic, consumer.ResetNone)
@@ -156,9 +183,9 @@ var forks = []fork{
 		from, _ := resets[0].From.Get()
 		was, _ := from.Epoch.Get()
 		is, _ := r.LeaderEpoch.Get()
-		s.must(unless(from.Offset == 120 && is > was, resets))
+		s.must(unless(from.Offset%extension.MinGap == 120 && is > was, resets))
 		s.awaitOutput("group explain "+a.at.Topic, "the log differs from 90 on")
-		s.awaitOutput("partition history "+a.at.Topic+" 0", "[0, 90)", "[90, 390)")
+		s.awaitOutput("partition history "+a.at.Topic+" 0", "[0, 90)", fmt.Sprintf("[90, %d)", r.Offset+300))
 	}},
 	{"E104_the_current_epoch_in_a_commit_hides_the_cut", 900, 0, 100, consumer.ResetLatest,
 		func(s *stage, a *assigned) {
@@ -246,10 +273,13 @@ func consumerEpochs(t *testing.T, kafka bool) {
 	s.electUncleanly(2)
 	running := map[string]*assigned{}
 	each(func(f fork, topic string) {
-		s.write(topic, 0, f.lost)
+		last := int64(f.both - 1)
+		if written := s.write(topic, 0, f.lost); written != nil {
+			last = written.Offset
+		}
 		a := s.assign(topic, f.policy)
 		s.must(a.SeekToBeginning(a.at))
-		s.readTo(a, int64(f.both+f.lost-1))
+		s.readTo(a, last)
 		s.until("a commit", func(ctx context.Context) error { return a.Commit(ctx) })
 		running[topic] = a
 	})

@@ -74,18 +74,26 @@ func TestKAFKA19902(t *testing.T) {
 	s.kill(2)
 	restart(last, consumer.CauseBelowLogStart, 200, 200, 200, 200)
 
-	// Truncation resets consumers that committed no epoch to the log start.
+	// On Kafka, a truncation would reset the consumer that has committed no epoch to the log start.
 	restart(s.write("orders", 0, 100), "", 900, 900, 900, 900)
 	s.electUncleanly(2)
 	last = s.write("orders", 0, 40)
 	s.start(1)
 	expectOutput("group explain java-epochs", "the log differs from 900 on")
-	expectOutput("group explain java-bare", "whose log ended at 900", "auto.offset.reset")
-	restart(last, consumer.CauseTruncated, 200, 900, 900, 900)
-	expectOutput("group explain java-bare", "1 unchecked",
-		"client java-bare-1 at 127.0.0.1 requested offset 1000 when the log was [200, 940)")
-	expectOutput("events --group java-bare --kind out-of-range", "offset 1000 is beyond the log end")
-	expectOutput("partition history orders 0", "[200, 900)", "[900, 940)", "UNCLEAN")
+	expectOutput("group explain java-bare", "the commit is in a gap", "whose log ended at 900")
+	first := last.Offset - 39
+	restart(last, consumer.CauseTruncated, first, first, first, first)
+	expectOutput("events --topic orders --kind gap", "from=900")
+	expectOutput("partition history orders 0", "[200, 900)", fmt.Sprintf("[900, %d)", last.Offset+1), "UNCLEAN")
+
+	// Retention waits for an application that is declared.
+	s.stele(`config set --all-brokers application.java={"reads":["orders"],"groups":["java-bare"]}`)
+	s.stele("topic alter orders --config retention.ms=1000 --config retention.reader.wait.ms=604800000 --yes")
+	last = s.write("orders", 0, 50)
+	expectOutput("topic describe orders", "are kept for application java (group java-bare)")
+	expectOutput("doctor", "application java has not read")
+	apps = apps[:1]
+	restart(last, "", last.Offset-49)
 	s.keep("KAFKA-19902", transcript...)
 }
 

@@ -62,7 +62,7 @@ func TestIncident_retention_overtook_a_commit(t *testing.T) {
 		"(cause: retention.ms)", "value=3600000", "by client ops"))
 }
 
-// loseWhatWasRead has an application read 120 records, of which an unclean election then replaces the last 30.
+// loseWhatWasRead has an application read 120 records, of which an unclean election then loses the last 30.
 func (s *stage) loseWhatWasRead(a *application) {
 	s.awaitOutput("events") // events are retained from now on
 	s.write("orders", 0, 90)
@@ -81,15 +81,14 @@ func TestIncident_unclean_election(t *testing.T) {
 	s.loseWhatWasRead(s.billing())
 	s.keep("b", s.awaitOutput(explainBilling, "the log differs from 90 on",
 		"made broker 2 the leader, whose log ended at 90", "cost: 30 records"),
-		s.awaitOutput("partition history orders 0", "[0, 90)", "[90, 150)", "UNCLEAN", "broker 2 was fenced",
+		s.awaitOutput("partition history orders 0", "[0, 90)", "[90, 100150)", "UNCLEAN", "broker 2 was fenced",
 			"log truncated", "broker 1 caught up"))
 }
 
 func TestIncident_epochless_commit_and_truncation(t *testing.T) {
 	s := incident(t, 3, 1)
 	s.loseWhatWasRead(s.application(s.jvm(), "billing", "orders", commitsBare))
-	s.keep("i", s.awaitOutput(explainBilling, "the commit has no leader epoch, and the log was truncated below it",
-		"never reads the new records 90 to 119"))
+	s.keep("i", s.awaitOutput(explainBilling, "the commit is in a gap"))
 }
 
 func TestIncident_topic_recreated(t *testing.T) {

@@ -90,6 +90,23 @@ func leaveDeletedTopic(ctx context.Context, addr string) error {
 	return nil
 }
 
+// leaveGaps creates a topic that has lost the end of its log, and has records after the gap.
+func leaveGaps(t *testing.T, node target) {
+	s := newStage(t, node)
+	s.create("ledger", 1)
+	s.create("quiet", 1)
+	s.write("ledger", 0, keptRecords)
+	s.write("quiet", 0, keptRecords)
+	loseEndOfOnlyReplica(rewinding{s, func() {
+		s.write("ledger", 0, lostRecords)
+		s.write("quiet", 0, lostRecords)
+	}})
+	s.reconnect()
+	s.write("ledger", 0, newRecords)
+	// Kafka does not hide a gap at the end of a log, so a program that waits for the last record would not get it there.
+	s.write("quiet", 0, 1)
+}
+
 // Apache Kafka starts on a stopped Stele node's data directory with all records and
 // committed offsets intact.
 func TestKafkaTakesOverFromStele(t *testing.T) {
@@ -106,6 +123,7 @@ func TestKafkaTakesOverFromStele(t *testing.T) {
 	if err := leaveDeletedTopic(ctx, target.Addr()); err != nil {
 		t.Fatal(err)
 	}
+	leaveGaps(t, target)
 	before, err := contentsOf(ctx, target.Addr())
 	if err != nil {
 		t.Fatal(err)

@@ -106,6 +106,32 @@ func TestFixRestoresALostCluster(t *testing.T) {
 	})
 }
 
+func TestFixesRestoreTheRecordsThatAGroupHasMissed(t *testing.T) {
+	c, _ := newTieredCluster(t, 1, withACLs("remote.log.backup.interval.ms=3600000")...)
+	c.addBystanders()
+	c.sh(`stele topic create orders; stele config set --all-brokers 'application.billing={"reads":["orders"],"groups":["billing"]}'`)
+	c.write("orders", "order", 10)
+	consume := func(count int) {
+		consumer := c.connect(kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit(),
+			kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+		defer consumer.Close()
+		c.must(consumer.CommitRecords(t.Context(), consumer.PollRecords(t.Context(), count).Records()...))
+	}
+	consume(3)
+	c.sh("stele backup create before")
+	c.sh("stele topic trim orders --before 8 --yes; stele backup create after")
+	lost := []string{rules.RecordsExpired, rules.RecordsSkipped}
+	out := c.repairs(fix{rule: "checkRetention", check: rules.RecordsExpired, command: "backup restore", mayRemain: lost})
+	c.must(contains(out, "stele group reset-offsets billing --topic orders.missed-by-billing"))
+	c.reads("orders.missed-by-billing", values("order", 10)[3:8])
+
+	// The consumer returns and resets its position. From then on only the events show what it has missed.
+	c.sh("stele topic delete orders.missed-by-billing --yes")
+	consume(2)
+	c.repairs(fix{rule: "checkGroups", check: rules.RecordsSkipped, command: "backup restore", mayRemain: lost})
+	c.reads("orders.missed-by-billing", values("order", 10)[3:8])
+}
+
 func TestFixesGiveADeniedProducerAccess(t *testing.T) {
 	c := newCluster(t, 1, withACLs()...)
 	c.addBystanders()

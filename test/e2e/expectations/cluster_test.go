@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -249,4 +250,12 @@ func (c *cluster) schedule(r reader, runs, rests time.Duration) (stop func()) {
 		defer cancel()
 		r.run(ctx, c)
 	})
+}
+
+// count returns a handler that counts the records.
+func count(records *atomic.Int64) func(context.Context, *consumer.Record) bool {
+	return func(context.Context, *consumer.Record) bool {
+		records.Add(1)
+		return true
+	}
 }

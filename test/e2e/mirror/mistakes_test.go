@@ -37,10 +37,11 @@ func TestADestinationFromBeforeItsPromotionDoesNotMirrorItsOwnMirror(t *testing.
 	destination.force(mirror.ForceOptions{KeepAll: true})
 	destination.write("new", 1)
 	source.eventually(func() error {
-		// It fails too, unless the promotion came first. An earlier verdict may still be on its way.
-		source.resume(false)
+		// It fails too, unless the promotion came first. An earlier verdict may still be on its way. The gap of the first
+		// promotion must be truncated.
+		source.resume(true)
 		end, err := source.offset(source.admin.ListEndOffsets)
-		return harness.Expect(end == 4, "the log ends at %d (%v), want 4", end, err)
+		return harness.Expect(end == 4+extension.MinGap, "the log ends at %d (%v), want one record after the gap", end, err)
 	})
 	source.expectLog(values("old", 3), values("new", 1))
 }

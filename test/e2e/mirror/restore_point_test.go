@@ -109,7 +109,7 @@ func TestAnInterruptedForcedPromotionIsResumedAndAFailbackGetsNewPoints(t *testi
 	must(t, err)
 	source.awaitPoint()
 	source.force(mirror.ForceOptions{})
-	source.awaitEnd(9)
+	source.expectLog(values("new", 4))
 	source.awaitCommitted("bank", 2)
 }
 

@@ -11,6 +11,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // rounds returns the ROUNDS environment variable, or few if it is unset.
@@ -132,7 +134,7 @@ func TestUncleanElectionStartsAHigherEpoch(t *testing.T) {
 	if s.epoch < 1 {
 		t.Errorf("leader epoch %d", s.epoch)
 	}
-	if base := c.mustProduce(2, "t", -1, "c", 90, 5); base != 90 {
+	if base := c.mustProduce(2, "t", -1, "c", 90, 5); base != 90+extension.MinGap {
 		t.Errorf("the next record has offset %d", base)
 	}
 	if n := c.brokers[2].metric("stele_unclean_elections_total"); n != "1" {
@@ -143,7 +145,7 @@ func TestUncleanElectionStartsAHigherEpoch(t *testing.T) {
 	}
 	c.brokers[1].Run(t)
 	c.led("t", 2, 1, 2)
-	c.equal("t", 95, 1, 2)
+	c.equal("t", 95+extension.MinGap, 1, 2)
 	if lines := c.brokers[1].Lines("truncating", `"from":120`, `"to":90`); len(lines) != 1 {
 		t.Errorf("the truncation is told %d times:\n%s", len(lines), c.brokers[1].Log())
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -94,7 +95,7 @@ func TestFullOutageLosesNothing(t *testing.T) {
 			end := int64(50)
 			if wipe {
 				restartEmpty(c, "alone")
-				end = 0
+				end = extension.MinGap
 			}
 			if base := c.mustProduce(3, "alone", -1, "alone", 0, 1); base != end {
 				t.Errorf("the sole replica continues at offset %d, want %d", base, end)

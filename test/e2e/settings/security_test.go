@@ -43,6 +43,8 @@ func withCluster(t *testing.T, given string, nodes int, test func(c *cluster)) {
 // A renewed certificate is used without a restart, a bad one leaves the old one in use, and connections stay open.
 func TestCertificatesAreReloaded(t *testing.T) {
 	withCluster(t, withTLS+internal+"ssl.client.auth=required", 2, func(c *cluster) {
+		advance(3)
+		dials := c.count("n2 dial n1:9095")
 		var open []*rpc.Conn
 		for range 50 {
 			conn, err := c.connect(client{tls: ca.ClientConfig("n1", alice)})
@@ -77,7 +79,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 			_, err := conn.Request(c.t.Context(), kmsg.NewPtrApiVersionsRequest())
 			c.Must(err)
 		}
-		if c.write(1, message{}); c.count("n2 dial n1:9095") != 3 { // one for fetches, and two for pings
+		if c.write(1, message{}); c.count("n2 dial n1:9095") != dials {
 			c.t.Error("the follower had to reconnect")
 		}
 	})

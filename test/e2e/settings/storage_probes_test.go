@@ -58,6 +58,11 @@ var topicProbes = []probe{
 	}},
 	{"retention.bytes=1", "", 1, compacts},
 	{"retention.ms=3600000", "", 1, expires},
+	{"retention.reader.wait.ms=0", "log.retention.ms=3600000", 1, func(c *cluster) bool {
+		c.Must(c.do(alterRequest(kmsg.ConfigResourceTypeBroker, "", `application.billing={"reads":["t"],"groups":["billing"]}`)))
+		advance(1)
+		return expires(c)
+	}},
 	{"segment.bytes=1048576", "", 1, rolls(2, 600_000)},
 	{"segment.index.bytes=36", "", 1, rolls(8, 5000)},
 	{"segment.ms=3600000", "", 1, func(c *cluster) bool {

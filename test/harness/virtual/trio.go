@@ -318,23 +318,31 @@ func (c *Trio) ExpectValues(topic, want string) error {
 		if err := errors.Join(startErr, endErr); err != nil {
 			return err
 		}
-		var fetched *kmsg.FetchResponseTopicPartition
-		err := retrier.AtLeader(ctx, &p, func() (err error) {
-			const maxBytes, readCommitted = 1 << 20, 1
-			fetched, err = p.AtLeader().FetchIsolated(ctx, c.Client, start, maxBytes, readCommitted)
-			// A new leader may not know the high watermark yet, and the markers of a transaction follow its commit.
-			if err == nil && fetched.LastStableOffset < end {
-				return kerr.OffsetNotAvailable
+		for position := start; position < end; {
+			var fetched *kmsg.FetchResponseTopicPartition
+			err := retrier.AtLeader(ctx, &p, func() (err error) {
+				const maxBytes, readCommitted = 1 << 20, 1
+				fetched, err = p.AtLeader().FetchIsolated(ctx, c.Client, position, maxBytes, readCommitted)
+				// A new leader may not know the high watermark yet, and the markers of a transaction follow its commit.
+				if err == nil && fetched.LastStableOffset < end {
+					return kerr.OffsetNotAvailable
+				}
+				return err
+			})
+			if err != nil {
+				return err
 			}
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		options := kgo.ProcessFetchPartitionOpts{Offset: start, IsolationLevel: kgo.ReadCommitted(), Topic: topic, Partition: p.Partition}
-		decoded, _ := kgo.ProcessFetchPartition(options, fetched, kgo.DefaultDecompressor(), nil)
-		for _, record := range decoded.Records {
-			values = append(values, string(record.Value))
+			options := kgo.ProcessFetchPartitionOpts{
+				Offset: position, IsolationLevel: kgo.ReadCommitted(), Topic: topic, Partition: p.Partition,
+			}
+			decoded, next := kgo.ProcessFetchPartition(options, fetched, kgo.DefaultDecompressor(), nil)
+			for _, record := range decoded.Records {
+				values = append(values, string(record.Value))
+			}
+			if next <= position {
+				return fmt.Errorf("a fetch of %s-%d at %d has made no progress, want to read up to %d", topic, p.Partition, position, end)
+			}
+			position = next
 		}
 	}
 	slices.Sort(values)

@@ -60,6 +60,8 @@ type entry struct {
 	epoch  int32
 	// control is set for a transaction marker, whose id is not unique.
 	control bool
+	// skipped is the number of offsets before offset that belong to the entry. Only a gap has any; see entriesOf.
+	skipped int64
 }
 
 // evidence is a record that must not be lost, because it was acknowledged with acks=all or consumed.
@@ -177,8 +179,8 @@ func (j *checker) read(
 	if !(pos.LogStart <= pos.HighWatermark && pos.LastStable <= pos.HighWatermark && pos.HighWatermark <= pos.End) {
 		return nil, pos, fmt.Errorf("P2: %+v", pos)
 	}
-	// The other checks ignore records below the log start offset. Only the tiered topic ledger has retention, and
-	// the share coordinator prunes its own topic.
+	// The other checks ignore records below the log start offset. Only inbox and the tiered topic ledger have
+	// retention, and the share coordinator prunes its own topic.
 	var limit, acknowledged int64
 	for _, d := range j.w.deletions[topicPartition{p.topic.name, p.id}] {
 		limit = max(limit, d.before)
@@ -188,6 +190,10 @@ func (j *checker) read(
 	}
 	if j.w.tiers(p) && p.topic.kind.flush {
 		p.retainedFrom = max(p.retainedFrom, pos.LogStart)
+	} else if p.topic.kind == inboxKind {
+		if err := j.w.inbox.checkKept(p, m.start, pos.LogStart); err != nil {
+			return nil, pos, err
+		}
 	} else if pos.LogStart > limit && p.topic.name != shareTopic {
 		return nil, pos, fmt.Errorf("the log starts at %d, but records were deleted only up to %d", pos.LogStart, limit)
 	}
@@ -298,6 +304,7 @@ func (j *checker) readCompacted(p *partitionState, one *replica.Partition) error
 				j.w.coverage.hit("compaction: gaps read")
 			}
 			next = b.Last + 1
+			p.noteGap(b)
 			for _, r := range b.Records {
 				at := recordKey{p, r.Offset, b.Epoch}
 				if r.Offset <= last.offset || b.Epoch < last.epoch {
@@ -322,11 +329,7 @@ var errEnough = fmt.Errorf("enough")
 // same reports whether the record is still there.
 func same(raw []byte, e entry, ids bool) (is bool) {
 	_ = oracle.ReadBatches(raw, ids, func(b *oracle.Batch) error {
-		for _, r := range b.Records {
-			if r.Offset == e.offset {
-				is = b.Epoch == e.epoch && b.CRC == e.crc && r.ID == e.id
-			}
-		}
+		is = slices.Contains(entriesOf(b), e)
 		return errEnough
 	})
 	return is
@@ -341,15 +344,17 @@ func (j *checker) space() []byte {
 
 // take adds a batch to a mirror (P1) and compares it with the other replicas (P4, P7).
 func (j *checker) take(m *mirror, p *partitionState, b *oracle.Batch) error {
-	if len(b.Records) == 0 {
-		return nil
+	if b.IsGap() && j.w.mustLoseNothing(p) && len(p.uncleanIn) == 0 && !j.w.mirroring {
+		return fmt.Errorf("offsets %d to %d are skipped, although nothing can have been lost", b.Base, b.Last)
 	}
-	p.noteSize(b)
-	for _, r := range b.Records {
-		if r.Offset < m.end() {
+	p.noteBatch(b)
+	if p.topic.kind == inboxKind {
+		j.w.inbox.note(p, b)
+	}
+	for _, e := range entriesOf(b) {
+		if e.offset < m.end() {
 			continue // the batch began below the log start, or is known
 		}
-		e := entry{offset: r.Offset, id: r.ID, crc: b.CRC, epoch: b.Epoch, control: b.Control}
 		k := known{
 			id: e.id, crc: e.crc, before: -1, beforeIn: -1, broker: m.l.h.id, brokerRun: m.l.number,
 			begins: len(m.entries) == 0,
@@ -360,8 +365,8 @@ func (j *checker) take(m *mirror, p *partitionState, b *oracle.Batch) error {
 				return fmt.Errorf("P1: epoch %d at offset %d after epoch %d at offset %d", e.epoch, e.offset,
 					last.epoch, last.offset)
 			}
-			if last.offset+1 != e.offset {
-				return fmt.Errorf("P1: offset %d follows %d", e.offset, last.offset)
+			if last.offset+1 != e.first() {
+				return fmt.Errorf("P1: offset %d follows %d", e.first(), last.offset)
 			}
 			k.before, k.beforeIn = last.offset, last.epoch
 		}
@@ -398,6 +403,9 @@ func (j *checker) leads(m *mirror, p *partitionState, role *partitionstate.Role,
 		}
 	}
 	p.evidence = slices.DeleteFunc(p.evidence, func(e evidence) bool { return e.what == "" })
+	if err := m.checkOffsetsAreNotReused(p); err != nil {
+		return err
+	}
 	if role.LeaderEpoch != p.leaderEpoch || p.topic.deleted {
 		return nil
 	}
@@ -450,6 +458,8 @@ func (m *mirror) checkHas(losses *judge, v *evidence, epoch int32, hw int64) err
 	}
 	objection := losses.judgeLoss(v.record(), v.low)
 	if objection == nil {
+		losses.p.lost = append(losses.p.lost, *v)
+		losses.w.coverage.hit("gaps: lost offsets watched for reuse")
 		v.what = ""
 		return nil
 	}

@@ -140,7 +140,7 @@ func (c *client) refresh(ctx context.Context) error {
 		return nil
 	}
 	req := kmsg.NewPtrMetadataRequest()
-	for _, k := range c.w.kinds {
+	for _, k := range c.w.allKinds() {
 		t := kmsg.NewMetadataRequestTopic()
 		t.Topic = kmsg.StringPtr(k.name)
 		req.Topics = append(req.Topics, t)
@@ -419,7 +419,7 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 				return fmt.Errorf("P6: offset %d was given at high watermark %d", rec.Offset, one.HighWatermark)
 			}
 			if rec.Offset != at.offset && at.offset >= one.LogStartOffset &&
-				!c.w.remote.skips(t.id, int32(partition), at.offset) {
+				!c.w.remote.skips(t.id, int32(partition), at.offset) && !c.w.passesGaps(t.id, int32(partition), at.offset, rec.Offset) {
 				return fmt.Errorf("offset %d was given, %d is due, log start %d", rec.Offset, at.offset,
 					one.LogStartOffset)
 			}

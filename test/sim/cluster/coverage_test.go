@@ -19,6 +19,8 @@ func clusterGuards() guards { return newGuards("cluster", required, newScenario)
 // required are the cases that a run must reach, among them each way in which a follower handles a response and
 // truncates, and each kind of leader election.
 var required = []string{
+	"gaps: passed by a consumer", "gaps: lost offsets watched for reuse",
+	"retention: waits for a reader", "retention: unread records deleted at the limit",
 	"follow: records appended",
 	"follow: diverging epoch",
 	"follow: appended during the next fetch",

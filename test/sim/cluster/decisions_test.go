@@ -75,6 +75,8 @@ type partitionState struct {
 	leaders   map[int32]int32 // by leader epoch
 	aborted   []uint64        // ids of the records that some replica has had an abort marker for
 	evidence  []evidence
+	lost      []evidence // what the oracle has accepted as lost
+	gaps      []offsetRange
 	frontier  *evidence    // highest record acknowledged or consumed
 	dirs      []kafka.UUID // of the replicas
 	elections []oracle.Election

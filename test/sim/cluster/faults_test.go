@@ -168,7 +168,8 @@ func (l *process) stepClock(by time.Duration) {
 	l.h.w.mu.Lock()
 	defer l.h.w.mu.Unlock()
 	l.h.w.clockStepped = time.Now()
-	l.h.w.noteSkew(l)
+	skew := time.Duration(l.skew.Load())
+	l.h.w.mostAhead, l.h.w.mostBehind = max(l.h.w.mostAhead, skew), max(l.h.w.mostBehind, -skew)
 }
 
 // cutPowerAfterShutdown stops h cleanly, so that it flushes its logs and leaves the ISRs. Then all other hosts lose power,

@@ -77,6 +77,7 @@ type process struct {
 	broken   atomic.Pointer[brokenDisk]
 	sick     atomic.Pointer[sickDisk]
 	lagging  atomic.Int64 // fetch response delay in ns; models a slow follower
+	agreed   agreedClock
 	skew     atomic.Int64 // nanoseconds by which its clock has jumped
 	failures atomic.Int64 // writes that were failed
 	rotten   atomic.Int32 // corrupted fetch responses per thousand
@@ -155,7 +156,13 @@ func (h *host) start() {
 }
 
 // clock returns the time that the process sees.
-func (l *process) clock() time.Time { return time.Now().Add(time.Duration(l.skew.Load())) }
+func (l *process) clock() time.Time {
+	own := time.Now().Add(time.Duration(l.skew.Load()))
+	if n := l.node.Load(); n != nil {
+		l.agreed.note(time.Until(n.Clocks().Agree(own)))
+	}
+	return own
+}
 
 // operation precedes every file operation of the process. It returns the failure to inject, if any.
 func (l *process) operation(op vfs.Operation) *vfs.Failure {

@@ -208,9 +208,12 @@ func (p *partitionState) checkRetention() error {
 	// The checker may have missed the last batches of a leader that failed, and those that moved to the store at once.
 	const unseenBatches, largestBatch = 2, 140
 	retained := unseenBatches * largestBatch
-	for offset := start; offset < p.seenEnd; offset++ {
+	for offset := start; offset < p.seenEnd && retained < retentionBytes; offset++ {
+		gap := slices.IndexFunc(p.gaps, func(gap offsetRange) bool { return gap.from <= offset && offset < gap.to })
 		if size, seen := p.sizes[offset]; seen {
 			retained += size
+		} else if gap >= 0 {
+			retained, offset = retained+batchHeader, p.gaps[gap].to-1
 		} else {
 			retained += largestBatch
 		}
@@ -222,8 +225,13 @@ func (p *partitionState) checkRetention() error {
 	return nil
 }
 
-// noteSize counts a batch's size at its last offset.
-func (p *partitionState) noteSize(b *oracle.Batch) {
+// noteBatch counts a batch's size at its last offset, or remembers a gap.
+func (p *partitionState) noteBatch(b *oracle.Batch) {
+	if b.IsGap() {
+		p.noteGap(b)
+		p.seenEnd = max(p.seenEnd, b.Last+1)
+		return
+	}
 	for offset := b.Base; offset < b.Last; offset++ {
 		p.sizes[offset] = max(p.sizes[offset], 0) // marks the offset as seen
 	}

@@ -33,23 +33,36 @@ type skewPeriod struct {
 	by          time.Duration
 }
 
-// noteSkew records that the clock of a process has a new offset. The caller holds world.mu.
-func (w *world) noteSkew(l *process) {
-	periods := w.skewsOf(l)
-	periods[len(periods)-1].until = time.Now()
-	w.skews[l] = append(periods, skewPeriod{from: time.Now(), by: time.Duration(l.skew.Load())})
+// agreedClock has the offsets of the time by which a process has acted: its own, or that of most brokers.
+type agreedClock struct {
+	mu      sync.Mutex // a leaf lock, because the node's goroutines take it
+	periods []skewPeriod
 }
 
-func (w *world) skewsOf(l *process) []skewPeriod {
-	if periods := w.skews[l]; periods != nil {
-		return periods
+func (c *agreedClock) note(by time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.periods == nil {
+		c.periods = []skewPeriod{{}}
 	}
-	return []skewPeriod{{}}
+	if last := &c.periods[len(c.periods)-1]; last.by != by {
+		last.until = time.Now()
+		c.periods = append(c.periods, skewPeriod{from: time.Now(), by: by})
+	}
+}
+
+func (c *agreedClock) history() []skewPeriod {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.periods == nil {
+		return []skewPeriod{{}}
+	}
+	return slices.Clone(c.periods)
 }
 
 // trueTime returns when the clock of a process has shown a time in Unix ms. The caller holds world.mu.
 func (w *world) trueTime(l *process, shown int64) (at instant, err error) {
-	for _, period := range w.skewsOf(l) {
+	for _, period := range l.agreed.history() {
 		from := time.UnixMilli(shown).Add(-period.by)
 		to := from.Add(time.Millisecond)
 		if to.After(period.from) && !from.After(cmp.Or(period.until, time.Now())) {

@@ -23,6 +23,8 @@ type scenario struct {
 	shareGroups                                                                                bool
 	// balancing runs the balancer during the faults, and lets an operator drain brokers.
 	balancing bool
+	// declaredReader adds the topic inbox.
+	declaredReader bool
 	// mirroring is set for the two clusters of TestMirrorSim.
 	mirroring bool
 	// backup is remote.log.backup.interval.ms, or 0 without backup.
@@ -138,6 +140,9 @@ func newScenario(seed uint64) scenario {
 	journalBytes := pick(rand.New(rand.NewPCG(seed, 0x10a1)), 0, 2000, 8000, 40000)
 	add(true, fmt.Sprint("log.flush.journal.bytes=", journalBytes))
 	s.chooseBackup()
+	// The checks of the store and of restores expect no retention by time.
+	s.declaredReader = !s.tiering && s.backup == 0
+	add(s.declaredReader, fmt.Sprint("log.retention.check.interval.ms=", retentionInterval.Milliseconds()), "log.initial.task.delay.ms=0")
 	return s
 }
 
@@ -150,7 +155,7 @@ func (s scenario) countFeatures(c *coverage) {
 		"transactions": s.transactions, "transaction.version 0": s.transactions && s.transactionVersion == 0,
 		"compaction": s.compaction, "tiering": s.tiering, "reassignment": s.reassignment, "voter changes": s.voterChanges,
 		"balancer": s.balancing, "share groups": s.shareGroups, "bit rot": s.bitRot, "clock steps": s.clockSteps,
-		"backup": s.backup > 0, "SASL and ACLs": s.secured, "Go consumers, classic": s.classicMembers > 0,
+		"declared reader": s.declaredReader, "backup": s.backup > 0, "SASL and ACLs": s.secured, "Go consumers, classic": s.classicMembers > 0,
 		"Go consumers, KIP-848": s.classicMembers >= 0 && s.classicMembers < 100,
 	} {
 		if selected {

@@ -440,9 +440,9 @@ func (r *remoteTier) giveUp(p *partitionState, from, to int64) error {
 	if leader := p.leaders[l.manifest.Owner.LeaderEpoch]; leader > 0 {
 		leaderCopy = r.w.hosts[leader-1].historyOf(p).Present
 	}
-	for offset := max(from, l.manifest.LogStart); offset < to; offset++ {
+	for _, offset := range slices.Sorted(maps.Keys(l.records)) {
 		versions := l.records[offset]
-		if len(versions) == 0 || !versions[len(versions)-1].Until.IsZero() {
+		if offset < max(from, l.manifest.LogStart) || offset >= to || !versions[len(versions)-1].Until.IsZero() {
 			continue
 		}
 		last := versions[len(versions)-1]
@@ -485,14 +485,21 @@ func (r *remoteTier) checkObject(p *partitionState, id kafka.TopicIDPartition, e
 		if e.Partial {
 			// An upload can reach the store after the next leader has uploaded some of its offsets again. A rebuilt
 			// manifest may then use only the beginning of that object, and readers stop at the entry's end.
-			found = slices.DeleteFunc(found, func(one entry) bool { return one.offset >= e.End })
+			found = slices.DeleteFunc(found, func(one entry) bool { return one.first() >= e.End })
 		}
-		if int64(len(found)) != e.End-e.Start || found[0].offset != e.Start {
+		var offsets int64
+		for _, one := range found {
+			offsets += min(one.offset+1, e.End) - max(one.first(), e.Start)
+		}
+		if offsets != e.End-e.Start || found[0].first() > e.Start || found[len(found)-1].first() >= e.End {
 			return fmt.Errorf("%s has %d records for offsets %d to %d", e.Object, len(found), e.Start, e.End)
 		}
 	}
 	l.forgetRecords(false, func(offset int64) bool { return e.Start <= offset && offset < e.End })
 	for _, one := range found {
+		if isGap := one.skipped > 0; isGap {
+			continue
+		}
 		stored := &oracle.StoredRecord{ID: one.id, Epoch: one.epoch, From: time.Now()}
 		l.records[one.offset] = append(l.records[one.offset], stored)
 	}
@@ -502,14 +509,13 @@ func (r *remoteTier) checkObject(p *partitionState, id kafka.TopicIDPartition, e
 // records returns the records of raw from an offset on, after comparing them with those of the replicas (P4).
 func (r *remoteTier) records(p *partitionState, raw []byte, from int64) (found []entry, err error) {
 	err = oracle.ReadBatches(raw, p.topic.kind != nil, func(b *oracle.Batch) error {
-		p.noteSize(b)
-		for _, rec := range b.Records {
-			if old, seen := r.w.checker.truth[recordKey{p, rec.Offset, b.Epoch}]; seen && old.id != rec.ID {
-				return fmt.Errorf("P4: remote offset %d of epoch %d holds record %x, not %x", rec.Offset, b.Epoch,
-					rec.ID, old.id)
+		p.noteBatch(b)
+		for _, e := range entriesOf(b) {
+			if old, seen := r.w.checker.truth[recordKey{p, e.offset, e.epoch}]; seen && old.id != e.id {
+				return fmt.Errorf("P4: remote offset %d of epoch %d holds record %x, not %x", e.offset, e.epoch, e.id, old.id)
 			}
-			if rec.Offset >= from {
-				found = append(found, entry{offset: rec.Offset, id: rec.ID, crc: b.CRC, epoch: b.Epoch, control: b.Control})
+			if e.offset >= from {
+				found = append(found, e)
 			}
 		}
 		return nil
@@ -576,7 +582,7 @@ func (r *remoteTier) fetch(h *host, p *partitionState, offset int64) (found []en
 	r.w.mu.Lock()
 	defer r.w.mu.Unlock()
 	found, wrong := r.records(p, raw, offset)
-	if wrong == nil && len(found) > 0 && found[0].offset != offset && !skips {
+	if wrong == nil && len(found) > 0 && found[0].first() > offset && !skips && !p.hasOnlyGaps(offset, found[0].first()) {
 		wrong = fmt.Errorf("offset %d was given for %d", found[0].offset, offset)
 	}
 	if wrong != nil {

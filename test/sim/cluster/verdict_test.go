@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -76,6 +77,11 @@ func (w *world) explains(f finding) bool {
 			return !slices.ContainsFunc(w.partitionsNamed(tp), holds)
 		})
 	}
+	// The reader of inbox is often away for longer than retention waits.
+	isAboutInbox := len(f.partitions) > 0 && everyPartition(func(p *partitionState) bool { return p.topic.kind == inboxKind })
+	if isAboutInbox && (f.check == "records-expired" || f.check == "records-skipped") {
+		return true
+	}
 	switch f.check {
 	case "records-discarded":
 		return everyPartition(w.keepsDiscardedRecords)
@@ -88,6 +94,9 @@ func (w *world) explains(f finding) bool {
 		return everyPartition(func(p *partitionState) bool { return w.tiers(p) && p.topic.kind.flush })
 	case "records-expired":
 		return everyPartition(func(p *partitionState) bool { return len(w.deletions[p.key()]) > 0 || p.retainedFrom > 0 })
+	case "bad-timestamps":
+		// A batch keeps its timestamp while it is retried, and an outage can last longer than the retention of inbox.
+		return strings.Contains(f.text, "for topic "+inboxKind.name+" have timestamps far in the past")
 	case "journal-damaged", "log-start-lost":
 		return everyNode(func(h *host) bool { return len(h.damagedFiles()) > 0 })
 	case "broker-crashing":

@@ -39,6 +39,7 @@ type world struct {
 	history     *history
 	readers     *readers // nil without Go consumers
 	queue       *queue   // nil without share groups
+	inbox       *inbox   // nil without a declared reader
 	coverage    *coverage
 	remote      *remoteTier     // nil unless the topics are tiered or backed up
 	faulty      context.Context // done when faults end, to trigger pending repairs
@@ -63,8 +64,9 @@ type world struct {
 	uncleanRequests map[topicPartition]time.Time
 	resolved        time.Time // when the operator last resolved the conflicts with the store
 	clockStepped    time.Time
-	skews           map[*process][]skewPeriod
-	losses          []loss
+	// mostAhead and mostBehind are the largest errors that any clock has had.
+	mostAhead, mostBehind time.Duration
+	losses                []loss
 
 	// isOldSite is set while a switchover moves the applications away from this cluster.
 	isOldSite atomic.Bool
@@ -77,7 +79,7 @@ func newWorld(s scenario) *world {
 		scenario: s, controllers: 3, net: simnet.New(s.seed), kinds: s.topics(), coverage: newCoverage(),
 		history: &history{writes: map[uint64]*write{}}, nodePrefix: "n", ordered: map[uint64]bool{},
 		abandoned: map[uint64]bool{}, deletions: map[topicPartition][]*deletion{},
-		uncleanRequests: map[topicPartition]time.Time{}, skews: map[*process][]skewPeriod{},
+		uncleanRequests: map[topicPartition]time.Time{},
 	}
 	w.lines, w.decided, w.checker = newLines(w.coverage), newDecisions(w), newChecker(w)
 	w.faulty, w.endFaults = context.WithCancel(context.Background())
@@ -90,6 +92,9 @@ func newWorld(s scenario) *world {
 	}
 	if s.shareGroups {
 		w.queue = &queue{w: w, records: map[queued]*fate{}}
+	}
+	if s.declaredReader {
+		w.inbox = &inbox{w: w, committed: map[int32]int64{}, unread: map[recordPlace]time.Time{}}
 	}
 	if s.tiering || s.backup > 0 {
 		w.remote = newRemoteTier(w)
@@ -127,8 +132,16 @@ func (w *world) partitionsOf(topic string) (all []*partitionState) {
 	return all
 }
 
+// allKinds also returns inbox, which only its own clients use.
+func (w *world) allKinds() []*topicKind {
+	if w.inbox == nil {
+		return w.kinds
+	}
+	return append(slices.Clip(w.kinds), inboxKind)
+}
+
 func (w *world) kindOf(name string) *topicKind {
-	for _, k := range w.kinds {
+	for _, k := range w.allKinds() {
 		if k.name == name {
 			return k
 		}
@@ -356,6 +369,14 @@ func (w *world) run() {
 	if w.readers != nil && !w.converge(nil) { // their last commits
 		return
 	}
+	if w.declaredReader {
+		if err := w.inbox.checkWaitEnds(); err != nil {
+			w.fail(err)
+		}
+		if !w.converge(nil) {
+			return
+		}
+	}
 	if w.balancing && !w.letBalancerFinish() {
 		return
 	}
@@ -447,7 +468,7 @@ func (w *world) prepare() error {
 		}
 		return nil
 	}
-	for _, k := range w.kinds {
+	for _, k := range w.allKinds() {
 		steps = append(steps, func() error {
 			if err := w.createTopic(a.client, k); exists(k.name) != nil {
 				return cmp.Or(err, exists(k.name))
@@ -471,6 +492,9 @@ func (w *world) prepare() error {
 	}
 	if w.shareGroups {
 		steps = append(steps, func() error { return w.queue.prepare(a.client) })
+	}
+	if w.declaredReader {
+		steps = append(steps, func() error { return w.inbox.prepare(ctx, a) })
 	}
 	if w.balancing {
 		steps = append(steps, func() error { return a.startBalancer(ctx) })
@@ -598,6 +622,12 @@ func (w *world) startClients() {
 	}
 	if w.balancing {
 		start((&admin{client: w.newClient("drainer", 52)}).drainBrokers)
+	}
+	if w.declaredReader {
+		writer := &producer{client: w.newClient("inbox-writer", 55), kind: inboxKind, acks: -1, idempotent: true, pace: 900 * time.Millisecond}
+		start(writer.run)
+		reader := &consumer{client: w.newClient("inbox-reader", 54), kind: inboxKind, group: inboxKind.name}
+		start(func(ctx context.Context) { w.inbox.read(ctx, reader) })
 	}
 	w.readers = w.startReaders()
 }

@@ -27,6 +27,9 @@ type Batch struct {
 	Records                []Record
 }
 
+// IsGap reports whether the batch only takes up offsets that lost records may have had (P20).
+func (b *Batch) IsGap() bool { return len(b.Records) == 0 && b.Last-b.Base+1 >= 100_000 }
+
 // Record is a decoded record. Key and Value refer to the bytes that were decoded.
 type Record struct {
 	Offset int64
