@@ -15,9 +15,10 @@ import (
 func TestGuidesForDamagedDisks(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
 		c.Sh(onNode("node1", c.Commands("operate.md", "Inspect files", "stele-data", "/var/lib/stele")) + " >/dev/null")
+		// This comes first, because its `elect --all` fails if the killed node has the only replica of another example.
+		proceedWithoutAReplica(c)
 		salvageADamagedSegment(c)
 		acceptTheLossOfRemovedFiles(c)
-		proceedWithoutAReplica(c)
 		c.Sh("stele backup create after-the-losses && stele backup verify --data && stele discarded purge --yes")
 		// Doctor rightly objects to their number of replicas.
 		c.Sh("stele topic delete damaged removed behind --yes")

@@ -36,6 +36,9 @@ func TestLossOfTwoDisks(t *testing.T) {
 		inSync := time.Now()
 		c.Destroy("node2", "node3")
 		c.Suite.AcrossFailover(func() time.Time {
+			// An operator begins when the outage shows. Within its first second, an active controller on node 1 would still log
+			// that node 1 leaves every ISR, and the recovery could not rule out that the other nodes have gone on without it.
+			c.Await("stele quorum status", "No leader of the quorum")
 			c.Follow("quorum-loss.md", "1. Stop every node and collect reports",
 				"stele quorum", "sudo -u stele stele quorum")
 			c.Follow("quorum-loss.md", "2. Review the plan", "stele quorum", "sudo -u stele stele quorum")
