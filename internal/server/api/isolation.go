@@ -2,6 +2,7 @@ package api
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -74,6 +75,12 @@ func (a *brokerAPI) rejectIfIsolated(r *network.Request, flags apiFlags) (resp n
 		}
 		leaderless := a.metadataWithoutBrokers(r, req)
 		leaderless.Brokers, _ = metadataBrokers(a.image(), r.Listener)
+		// franz-go asks a random broker of this list every five seconds. If the list had this broker, one client in nine would ask it
+		// twice more, and pause for ten more seconds. The client finds this broker again through its bootstrap servers.
+		if len(leaderless.Brokers) > 1 {
+			isThisBroker := func(b kmsg.MetadataResponseBroker) bool { return b.NodeID == a.ID }
+			leaderless.Brokers = slices.DeleteFunc(slices.Clone(leaderless.Brokers), isThisBroker)
+		}
 		return network.Reply(leaderless), true
 	}
 	return network.CloseConnection(ErrIsolated), true
