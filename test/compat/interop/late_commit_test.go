@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
 )
 
@@ -54,11 +55,15 @@ func TestALateEndTxnOfARealClientTearsATransactionOnlyOnKafka(t *testing.T) {
 						t.Fatalf("want the producer to reach its second transaction, but it ended with %v", producer.Wait())
 					}
 					relay.deliver(t, topic)
+					_, isKafka := node.(*reference.Node)
+					if isKafka {
+						s.awaitCommitMarker(topic)
+					}
 					s.must(input.Close())
 					exit := producer.Wait()
 
 					want := []string{"first", "debit", "credit"}
-					if _, isKafka := node.(*reference.Node); isKafka {
+					if isKafka {
 						want = []string{"first", "debit"}
 					} else if exit != nil {
 						t.Errorf("want the producer to go on, but it ended with %v", exit)
@@ -70,6 +75,16 @@ func TestALateEndTxnOfARealClientTearsATransactionOnlyOnKafka(t *testing.T) {
 			}
 		})
 	}
+}
+
+// awaitCommitMarker waits for the end of the second transaction. Kafka responds to EndTxn before it writes the marker, and a
+// record that arrives in between still joins the transaction.
+func (s *stage) awaitCommitMarker(topic string) {
+	const twoRecordsAndTheirMarkers = 4
+	harness.Until(s.t, "the marker of the late commit", func() bool {
+		stable, err := s.admin.ListCommittedOffsets(s.timeoutContext(), topic)
+		return err == nil && stable[topic][0].Offset >= twoRecordsAndTheirMarkers
+	})
 }
 
 // committedValues returns what a read_committed consumer gets from a topic's only partition. It writes a record to find the end.
