@@ -30,6 +30,7 @@ archives:
       - {src: LICENSE, info: &file {owner: root, group: root, mode: 0644, mtime: "{{ .CommitDate }}"}}
       - {src: README.md, info: *file}
       - {src: CHANGELOG.md, info: *file}
+      - {src: bin/assets/doc/*, dst: doc, info: *file}
       - {src: bin/assets/man/*, dst: man, info: *file}
       - {src: bin/assets/completions/*, dst: completions, info: *file}
 
@@ -50,6 +51,7 @@ nfpms:
       preinstall: deploy/package/preinstall.sh
       postinstall: deploy/package/postinstall.sh
       preremove: deploy/package/preremove.sh
+      postremove: deploy/package/postremove.sh
     contents:
       - {src: deploy/package/stele.service, dst: /usr/lib/systemd/system/stele.service, file_info: &readable {mode: 0644}}
       # The settings may contain passwords.
@@ -58,8 +60,12 @@ nfpms:
         dst: /etc/stele/server.properties
         type: config|noreplace
         file_info: {group: stele, mode: 0640}
+        packager: rpm
+      # If dpkg owned the settings, a release with other defaults would stop each upgrade at a question. postinstall.sh copies them.
+      - {src: deploy/package/server.properties, dst: /usr/share/stele/server.properties, file_info: *readable, packager: deb}
       - {dst: /var/lib/stele, type: dir, file_info: {owner: stele, group: stele, mode: 0750}}
       - {src: LICENSE, dst: /usr/share/doc/stele/copyright, file_info: *readable}
+      - {src: bin/assets/doc/*, dst: /usr/share/doc/stele, file_info: *readable}
       - {src: bin/assets/man/*, dst: /usr/share/man/man1, file_info: *readable}
       - {src: bin/assets/completions/stele.bash, dst: /usr/share/bash-completion/completions/stele, file_info: *readable}
       - {src: bin/assets/completions/_stele, dst: /usr/share/zsh/vendor-completions/_stele, file_info: *readable, packager: deb}

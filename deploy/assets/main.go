@@ -1,6 +1,6 @@
 // Command assets writes the generated files of a release into a directory: manual pages in man, completion scripts in
-// completions, the container image's file system without the binary in rootfs, and what the compatible image adds to
-// that in compat. The output depends only on the source and on SOURCE_DATE_EPOCH.
+// completions, the licence notices and the bill of materials in doc, the container image's file system without the binary
+// in rootfs, and what the compatible image adds to that in compat. The output depends only on the source and on SOURCE_DATE_EPOCH.
 package main
 
 import (
@@ -31,11 +31,19 @@ func write(dir string) error {
 	}
 	for _, name := range []string{
 		"man", "completions", "rootfs/etc/ssl/certs", "rootfs/etc/kafka/secrets", "rootfs/mnt/shared/config",
-		"rootfs/tmp", "data",
+		"rootfs/tmp", "data", "doc", "rootfs/usr/share/doc/stele",
 	} {
 		if err := os.MkdirAll(filepath.Join(dir, name), 0o755); err != nil {
 			return err
 		}
+	}
+	modules, err := linkedModules()
+	if err != nil {
+		return err
+	}
+	licences, err := notices(modules)
+	if err != nil {
+		return err
 	}
 	root := cli.Commands()
 	root.DisableAutoGenTag = true
@@ -47,6 +55,9 @@ func write(dir string) error {
 		root.GenZshCompletionFile(filepath.Join(dir, "completions/_stele")),
 		root.GenFishCompletionFile(filepath.Join(dir, "completions/stele.fish"), true),
 		os.Chmod(filepath.Join(dir, "rootfs/tmp"), os.ModeSticky|0o777),
+		file("doc/THIRD-PARTY-NOTICES", licences),
+		file("rootfs/usr/share/doc/stele/THIRD-PARTY-NOTICES", licences),
+		file("doc/stele.cdx.json", billOfMaterials(modules)),
 		file("rootfs/etc/passwd", "stele:x:1000:1000:Stele:/var/lib/kafka/data:/sbin/nologin\n"),
 		file("rootfs/etc/group", "stele:x:1000:\n"),
 		file("rootfs/etc/ssl/certs/ca-certificates.crt", publicRoots()),

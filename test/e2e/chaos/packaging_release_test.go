@@ -61,6 +61,9 @@ func testDeb(t *testing.T, deb string) {
 	// 2.0 is well within the rating "OK".
 	shell("systemd-analyze security --offline=true --threshold=20 /usr/lib/systemd/system/stele.service")
 
+	// dpkg asks about an edited file that it owns, if a release changes that file.
+	shell(`test -z "$(dpkg-query --show --showformat '${Conffiles}' stele)"; test -s /usr/share/doc/stele/THIRD-PARTY-NOTICES`)
+
 	// An upgrade keeps the settings and does not restart the node. Removal stops it and keeps the data.
 	shell(`echo num.partitions=2 >>/etc/stele/server.properties; before=$(systemctl show --property MainPID stele)
 		dpkg --install /stele.deb; grep num.partitions=2 /etc/stele/server.properties
