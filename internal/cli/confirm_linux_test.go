@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -93,4 +94,27 @@ func TestApplyDeletesNothingThatItsPreviewHasNotShown(t *testing.T) {
 		t.Errorf("got the status %d, want 1, because the cluster has changed since the preview", got)
 	}
 	harness.Contains(t, outputAt(t, addr, "topic", "list"), "old", "meanwhile")
+}
+
+func TestEscapeSequencesOfARecordReachAPipeButNoTerminal(t *testing.T) {
+	addr := sharedNode(t)
+	const hostile = "\x1b]52;c;cm0gLXJm\a\u009b2J\rgrüße"
+	runAt(addr, "", "topic", "create", "escapes")
+	runAt(addr, hostile+"\n", "produce", "escapes")
+	consume := []string{"consume", "escapes", "--from", "earliest", "--count", "1"}
+	if r := runAt(addr, "", consume...); r.out != hostile+"\n" {
+		t.Errorf("a pipe has got %q, want the record unchanged", r.out)
+	}
+	for _, args := range [][]string{consume, {"find", "escapes"}, {"apply", hostile}} {
+		user, program := openTerminal(t)
+		execute(t.Context(), append([]string{"-b", addr}, args...), program, program, program)
+		var shown string
+		for lines := bufio.NewReader(user); !strings.Contains(shown, "grüße"); {
+			var err error
+			if shown, err = lines.ReadString('\n'); err != nil {
+				t.Fatalf("%s: got %v, want a line with the text", args[0], err)
+			}
+		}
+		harness.Contains(t, shown, `\u001b]52;c;cm0gLXJm\u0007\u009b2J\u000dgrüße`)
+	}
 }

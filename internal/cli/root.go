@@ -69,6 +69,7 @@ Start a node, then use any Kafka client, or the commands below:
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}
+	e.Release = releaseName()
 	flags := root.PersistentFlags()
 	flags.StringSliceVarP(&e.Bootstrap, "bootstrap-server", "b", []string{command.DefaultBootstrap},
 		"comma-separated broker addresses (host:port)")

@@ -400,3 +400,33 @@ func TestTheUserOfTheNodesIsNotDeletedOrChangedByMistake(t *testing.T) {
 		t.Errorf("got the users %q, want replicator to remain", users)
 	}
 }
+
+func TestADenialIsNotShownAsAnOutage(t *testing.T) {
+	t.Parallel()
+	s := startSecured(t, 0)
+	reader := s.client("SCRAM", "SASL_SSL", "server")
+	for _, line := range []string{"cluster describe", "quorum status", "doctor", "status", "broker list", "balancer status"} {
+		r := s.run(reader, "", strings.Fields(line)...)
+		for _, outage := range []string{"no active controller", "No leader", "last known", "needs attention", "CRITICAL"} {
+			if strings.Contains(r.out+r.err, outage) {
+				t.Errorf("%s has printed %q, want only a denial:\n%s%s", line, outage, r.out, r.err)
+			}
+		}
+	}
+}
+
+func TestATenantWhoRepeatsAnUndeleteKeepsTheTopicThatCameBack(t *testing.T) {
+	t.Parallel()
+	s := startSecured(t, 0)
+	tenant := s.client("SCRAM", "SASL_SSL", "server")
+	s.ok(tenant, "kept\n", "produce", "ann")
+	s.ok(tenant, "", "topic", "delete", "ann", "--yes")
+	s.ok(tenant, "", "topic", "create", "ann")
+	s.ok(tenant, "", "topic", "undelete", "ann")
+	if r := s.run(tenant, "", "topic", "undelete", "ann"); r.status != 1 || !strings.Contains(r.err, "has no records") {
+		t.Errorf("the second undelete has given %+v, want it to be rejected", r)
+	}
+	if got := s.ok(tenant, "", "consume", "ann", "--from", "earliest", "--stop-at-end"); got != "kept\n" {
+		t.Errorf("the topic has %q, want its record", got)
+	}
+}

@@ -15,12 +15,15 @@ const developmentVersion = "0.1.0-dev"
 var release, commit string
 
 // version returns the text of `stele --version`.
-func version() string {
+func version() string { return releaseName() + " " + runtime.Version() }
+
+// releaseName returns the version and the commit of this program.
+func releaseName() string {
 	if release != "" {
-		return release + " " + runtime.Version()
+		return release
 	}
 	info, _ := debug.ReadBuildInfo()
-	return describeBuild(info, commit) + " " + runtime.Version()
+	return describeBuild(info, commit)
 }
 
 // describeBuild returns the version and commit of a build that is no release. info may be nil, and commit empty.

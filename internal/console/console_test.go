@@ -6,12 +6,14 @@ import (
 	"html"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/cookiejar"
 	"net/url"
 	"regexp"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,6 +22,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/node/webconsole"
 	"github.com/stelelog/stele/test/harness"
@@ -44,6 +47,11 @@ func must(t testing.TB, err error) {
 
 func start(t testing.TB, settings ...string) *site {
 	t.Helper()
+	return startWith(t, webconsole.New, settings...)
+}
+
+func startWith(t testing.TB, newConsole func(node.ConsoleOptions) (node.Console, error), settings ...string) *site {
+	t.Helper()
 	c, _, err := config.Parse(config.Sources{DataDir: t.TempDir(), Set: append([]string{
 		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=127.0.0.1:0",
 		"offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1",
@@ -53,7 +61,7 @@ func start(t testing.TB, settings ...string) *site {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	log := new(harness.LockedBuffer)
-	n, err := node.Start(ctx, c, slog.New(slog.NewTextHandler(log, nil)), node.Options{Console: webconsole.New})
+	n, err := node.Start(ctx, c, slog.New(slog.NewTextHandler(log, nil)), node.Options{Console: newConsole, Release: "9.8.7"})
 	must(t, err)
 	t.Cleanup(n.Stop)
 	must(t, n.Ready(ctx))
@@ -268,7 +276,7 @@ func TestLoginActsWithTheUsersPermissionsOnly(t *testing.T) {
 	if resp, _ := s.do("/login", nil, "X-Forwarded-For", "192.0.2.1"); resp.StatusCode != 403 {
 		t.Errorf("a remote login without TLS has status %d", resp.StatusCode)
 	}
-	s.expect(200, "/login", form("method=PLAIN&user=root&secret=r&next=//attacker.example"), "Controller quorum")
+	s.expect(200, "/login", form("method=PLAIN&user=root&secret=r&next=//attacker.example"), "Controller quorum", "9.8.7")
 	s.fill(3)
 	s.expect(404, "/topics/forged", nil)
 	s.expect(200, "/acls?principal=ann&type=TOPIC&name=orders", nil, "stele acl add --allow-principal User:ann")
@@ -316,6 +324,60 @@ func TestAFailedLoginLogsOnlyTheNamesOfUsersThatExist(t *testing.T) {
 	})
 	if log := s.log.String(); strings.Contains(log, "hush") || strings.Count(log, "console login failed") != 3 {
 		t.Errorf("want three failed logins, without the password that was entered as a name:\n%s", log)
+	}
+}
+
+func TestAFailedLoginIsRecordedWithTheAddressOfTheBrowser(t *testing.T) {
+	t.Parallel()
+	const browser = "127.0.0.7"
+	probe, err := net.Listen("tcp", browser+":0")
+	if err != nil {
+		t.Skipf("this system has only one loopback address: %v", err)
+	}
+	probe.Close()
+	s := start(t, "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT",
+		"console.remote.plaintext.enable=true", "sasl.enabled.mechanisms=PLAIN",
+		"listener.name.sasl_plaintext.plain.sasl.jaas.config="+
+			`org.apache.kafka.common.security.plain.PlainLoginModule required user_ann="hush";`)
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(browser)}}
+	s.client.Transport = &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}
+	s.expect(401, "/login", form("method=PLAIN&user=ann&secret=guess"))
+	harness.Until(t, "an event with the browser's address", func() bool {
+		return strings.Contains(s.log.String(), "browser at "+browser)
+	})
+}
+
+func TestRecordsWithVeryManyHeadersCountInTheUsersShareOfMemory(t *testing.T) {
+	t.Parallel()
+	var held, mostHeld atomic.Int64
+	s := startWith(t, func(o node.ConsoleOptions) (node.Console, error) {
+		describe := o.Cluster
+		o.Cluster = func() (node.ConsoleCluster, error) {
+			cluster, err := describe()
+			reserve := cluster.ReserveDecoding
+			cluster.ReserveDecoding = func(ctx context.Context, owner fair.Owner, bytes int64) (func(), error) {
+				release, err := reserve(ctx, owner, bytes)
+				mostHeld.Store(max(mostHeld.Load(), held.Add(1)))
+				return func() { held.Add(-1); release() }, err
+			}
+			return cluster, err
+		}
+		return webconsole.New(o)
+	})
+	s.fill(3)
+	s.expect(200, "/topics/orders/messages", nil, "record-2;")
+	if mostHeld.Load() != 0 {
+		t.Error("ordinary records have reserved memory, want no reservation")
+	}
+	for partition := range int32(3) {
+		expensive := &kgo.Record{Topic: "orders", Partition: partition, Value: []byte("heavy"), Headers: make([]kgo.RecordHeader, 400_000)}
+		must(t, s.kafka().ProduceSync(t.Context(), &kgo.Record{Topic: "orders", Partition: partition}, expensive).FirstErr())
+	}
+	s.expect(200, "/topics/orders/messages", nil, "heavy")
+	s.expect(200, "/topics/orders/p/0/2", nil, "heavy")
+	if mostHeld.Load() != 1 || held.Load() != 0 {
+		t.Errorf("up to %d batches were decoded at once, and %d still hold memory; want 1 and 0", mostHeld.Load(), held.Load())
 	}
 }
 

@@ -173,6 +173,7 @@ func login(r *request) error {
 	}
 	defer release()
 	s := newSession(user, mechanismOf(method, user, secret), time.Now())
+	s.browser = peer.Addr().Unmap()
 	client, err := r.h.newClient(r.cluster, s)
 	if err != nil {
 		return err

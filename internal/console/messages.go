@@ -2,8 +2,10 @@ package console
 
 import (
 	"cmp"
+	"context"
 	"encoding/hex"
 	"fmt"
+	"net"
 	"net/url"
 	"slices"
 	"strconv"
@@ -14,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/admin/search"
+	"github.com/stelelog/stele/internal/base/fair"
 )
 
 // A search or a live tail is a series of short requests, each of which returns the URL of the next. The server keeps no
@@ -103,10 +106,22 @@ func (r *request) searchOptions() search.Options {
 	return search.Options{Decoder: &payload.Decoder{Registry: r.h.o.Registry}, Now: time.Now().UTC(), InBroker: true}
 }
 
+// reserveMemory is a records.Scan.Reserve that charges the user's share of the broker's memory.
+func (r *request) reserveMemory(ctx context.Context, bytes int64) (release func(), err error) {
+	owner := fair.Owner("User:" + r.session.user)
+	if r.session.mechanism == nil {
+		host, _, _ := net.SplitHostPort(r.RemoteAddr) // the HTTP server has set it
+		owner = fair.Owner(host)
+	}
+	return r.cluster.ReserveDecoding(ctx, owner, bytes)
+}
+
 // scan runs one step.
 func (v *messagesView) scan(r *request) error {
 	live := v.Start == "live"
-	s := records.Scan{Backward: live || v.Start == "newest", Limit: pageSize, KeepBytes: previewBytes, Budget: scanBudget}
+	s := records.Scan{
+		Backward: live || v.Start == "newest", Limit: pageSize, KeepBytes: previewBytes, Budget: scanBudget, Reserve: r.reserveMemory,
+	}
 	selection, options := r.selection(), r.searchOptions()
 	selection.Uncommitted = true // the rows mark such records
 	v.Filtered = cmp.Or(selection.Until, selection.Key, selection.Text, selection.Where) != "" || selection.Headers != nil
@@ -282,7 +297,7 @@ func recordPage(r *request) error {
 	defer release()
 	s := records.Scan{
 		Ranges: []records.ScanRange{{PartitionState: p, From: int64(offset), To: int64(offset) + 1}},
-		Limit:  1, KeepBytes: payload.MaxDecoded,
+		Limit:  1, KeepBytes: payload.MaxDecoded, Reserve: r.reserveMemory,
 	}
 	download := r.param("download")
 	if download != "" {

@@ -75,6 +75,7 @@ func overviewPage(r *request) (err error) {
 	var unchecked error
 	checking.Go(func() { view.Report, unchecked = r.diagnose() })
 	loads, unlisted := brokers.Loads(r.ctx, r.client)
+	brokers.AddReleases(r.ctx, r.client, loads)
 	ctx, cancel := context.WithTimeout(r.ctx, admin.QueryTimeout)
 	defer cancel()
 	view.Cluster, err = brokers.DescribeCluster(ctx, r.client, brokers.ControllerAccess{})

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"maps"
 	"net"
+	"net/netip"
 	"slices"
 	"strconv"
 	"sync"
@@ -43,6 +44,7 @@ const (
 type session struct {
 	user      string         // empty if anonymous
 	mechanism sasl.Mechanism // nil if anonymous
+	browser   netip.Addr     // from which the user has logged in; the zero value if anonymous
 	started   time.Time
 	lastUsed  time.Time // guarded by sessions.mu
 	requests  semaphore
@@ -283,6 +285,9 @@ func (h *Handler) newClient(cluster Cluster, s *session, extra ...kgo.Opt) (*kgo
 		conn, err := cluster.Dial(limited, network, address)
 		if err != nil && limited.Err() != nil && ctx.Err() == nil {
 			return nil, timeout
+		}
+		if err == nil && address == cluster.Bound {
+			conn = cluster.ConnectedFor(conn, s.browser)
 		}
 		return conn, err
 	}

@@ -40,8 +40,8 @@ func undeleteTopic(r *request) error {
 	topic := list.Topics[at]
 	if len(topic.WithoutCopy) > 0 {
 		return r.again(deletedTopicsPage, invalid("topic %s was not undeleted: no running broker has all records of %d of "+
-			"its partitions; start the brokers that are down, or run `stele topic undelete %[1]s --id=%[3]s --partial`",
-			topic.Topic, len(topic.WithoutCopy), topic.TopicID))
+			"its partitions; %[4]s; or run `stele topic undelete %[1]s --id=%[3]s --partial`",
+			topic.Topic, len(topic.WithoutCopy), topic.TopicID, list.ExplainMissingCopies(r.ctx, r.client)))
 	}
 	err = topics.Undelete(r.ctx, r.client, topic, "")
 	if admin.IsTopicExists(err) {

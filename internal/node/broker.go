@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"time"
@@ -393,6 +394,7 @@ func (b *brokerPart) serveClients() {
 
 // addStatus adds the node's users, the certificates, the limits and the controller's vote to a broker's status.
 func (b *brokerPart) addStatus(status *extension.NodeStatus) {
+	status.Release = cmp.Or(b.opts.Release, "unknown")
 	for _, l := range b.security.listeners {
 		if client := l.Client(); client != nil && client.SCRAMUser != "" {
 			status.SCRAMUsers = append(status.SCRAMUsers, client.SCRAMUser)

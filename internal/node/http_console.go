@@ -74,7 +74,7 @@ func (h *httpPart) consoleCluster() (ConsoleCluster, error) {
 	l = h.addresses.Listener(l)
 	cluster := ConsoleCluster{
 		Bound: h.server.Addr(l.Name).String(), Advertised: net.JoinHostPort(l.Host, strconv.Itoa(int(l.Port))),
-		Mechanisms: mechanisms,
+		Mechanisms: mechanisms, ConnectedFor: h.server.ConnectedFor, ReserveDecoding: h.server.ReserveDecoding,
 	}
 	for _, advertised := range h.advertised() {
 		cluster.Hosts = append(cluster.Hosts, advertised.Host)

@@ -7,10 +7,12 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
@@ -41,6 +43,10 @@ type ConsoleCluster struct {
 	Bound, Advertised string
 	// Dial connects to a broker, including the TLS handshake.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// ConnectedFor tells the broker for which browser the console has opened conn, and returns the connection to use.
+	ConnectedFor func(conn net.Conn, browser netip.Addr) net.Conn
+	// ReserveDecoding waits until an owner's share of the broker's memory has room for so many bytes.
+	ReserveDecoding func(ctx context.Context, owner fair.Owner, bytes int64) (release func(), err error)
 	// Mechanisms are the SASL mechanisms for logins. If there are none, the console is anonymous.
 	Mechanisms []string
 	// Hosts are the node's advertised host names.

@@ -19,6 +19,8 @@ import (
 // Options are the dependencies of a node that are not settings. The zero value runs it on this machine's disks and
 // network, without the web console and object stores, and leaves the Go runtime alone.
 type Options struct {
+	// Release is the version of the program, which `stele broker list` shows. It may be empty.
+	Release string
 	// LogLevel is the logger's level, which IncrementalAlterConfigs can change. If nil, the level is fixed.
 	LogLevel *slog.LevelVar
 	// Profiles serves /debug/pprof/ to administrators, unless it is nil.

@@ -43,6 +43,8 @@ type Cluster struct {
 	UnderISR      int            `json:"underReplicatedPartitions"`
 	LogDirs       []LogDir       `json:"logDirs"`
 	Features      []Feature      `json:"features"`
+	// QuorumDenied is set if the client may not describe the quorum. QuorumLeader is then -1, although there may be a leader.
+	QuorumDenied bool `json:"quorumDenied,omitempty"`
 	// LeaderlessNames has up to maxLeaderlessNames of the partitions without a leader, such as orders-3.
 	LeaderlessNames []string `json:"leaderless,omitempty"`
 	// Missing lists the parts that could not be queried, with the reasons.
@@ -50,6 +52,9 @@ type Cluster struct {
 	// Warnings name the internal topics that have too few replicas, with the command that repairs each.
 	Warnings []string `json:"warnings,omitempty"`
 }
+
+// LacksController reports whether the cluster was asked for its active controller, and has shown none.
+func (v *Cluster) LacksController() bool { return v.QuorumLeader < 0 && !v.QuorumDenied }
 
 const maxLeaderlessNames = 50
 
@@ -100,7 +105,7 @@ func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client, access 
 	parts.Wait() // otherwise they could queue behind a DescribeQuorum that hangs
 	part(func(limited context.Context) []error {
 		err := readQuorum(limited, client, v)
-		if err != nil {
+		if err != nil && !v.QuorumDenied {
 			v.Quorum = probeControllers(ctx, client, access, v.ClusterID)
 		}
 		return []error{err}
@@ -166,6 +171,7 @@ func balancerAddsReplicas(ctx context.Context, client *kgo.Client) bool {
 func readQuorum(ctx context.Context, client *kgo.Client, view *Cluster) error {
 	quorum, err := RequestQuorum(ctx, admin.ViaBootstrap(client))
 	if err != nil {
+		view.QuorumDenied = admin.IsDenied(err)
 		return err
 	}
 	view.QuorumLeader, view.QuorumEpoch, view.HighWatermark = quorum.LeaderID, quorum.LeaderEpoch, quorum.HighWatermark

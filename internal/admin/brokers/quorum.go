@@ -150,6 +150,9 @@ func DescribeQuorum(
 	limited, cancel := context.WithTimeout(ctx, admin.QueryTimeout)
 	defer cancel()
 	missing = readQuorum(limited, client, &view)
+	if view.QuorumDenied {
+		return view, nil, missing
+	}
 	if missing != nil {
 		cluster, err := admin.RequestCluster(ctx, admin.ViaBootstrap(client))
 		if err != nil {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"sync"
 	"time"
@@ -91,9 +92,18 @@ type Scan struct {
 	Budget time.Duration
 	// Retrier follows leader changes. If it is nil, a partition fails at its first error.
 	Retrier *admin.Retrier
+	// Reserve, unless it is nil, waits for the memory in bytes that an unusually expensive batch can need. It is for a scan
+	// inside a broker, where 31 kB of compressed empty headers would otherwise cost other clients 50 MB.
+	Reserve func(ctx context.Context, bytes int64) (release func(), err error)
 }
 
+// cheapBatch limits the batches that a scan decodes without Scan.Reserve.
+var cheapBatch = record.Limits{MaxDecompressed: 2 << 20, MaxHeaders: 1000}
+
 const (
+	// maxDecodingBytes is the most that decoding a batch takes: a buffer that grows to maxScanBatch, and 2^20 headers.
+	maxDecodingBytes = 2*maxScanBatch + 48<<20
+
 	scanConcurrency = 4
 	// Fetches start small, because many scans need only a few records.
 	firstFetchBytes, maxFetchBytes int32 = 64 << 10, 1 << 20
@@ -371,7 +381,10 @@ func (p *partitionScan) visitBatch(
 		return 0, false
 	}
 	var scanned ScannedRecord
-	for r, err := range b.Records(record.Limits{MaxDecompressed: maxScanBatch}) {
+	for r, err := range p.decode(ctx, b.Batch) {
+		if err != nil && ctx.Err() != nil {
+			return max(from, b.BaseOffset()), true // the wait for memory was interrupted, so the batch is not damaged
+		}
 		if err != nil {
 			skip(err)
 			break
@@ -381,6 +394,7 @@ func (p *partitionScan) visitBatch(
 			continue
 		}
 		p.read++
+		from = offset + 1
 		scanned = ScannedRecord{
 			Partition: p.Partition, Offset: offset, LeaderEpoch: b.PartitionLeaderEpoch(), Timestamp: b.TimestampOf(r),
 			Key: r.Key, Value: r.Value, Headers: r.Headers, KeySize: len(r.Key), ValueSize: len(r.Value),
@@ -396,6 +410,43 @@ func (p *partitionScan) visitBatch(
 		}
 	}
 	return 0, false
+}
+
+// decode yields the records of a batch, like record.Batch.Records.
+func (s *Scan) decode(ctx context.Context, b record.Batch) iter.Seq2[*record.Record, error] {
+	anyBatch := record.Limits{MaxDecompressed: maxScanBatch}
+	if s.Reserve == nil {
+		return b.Records(anyBatch)
+	}
+	return func(yield func(*record.Record, error) bool) {
+		yielded, isExpensive := 0, false
+		for r, err := range b.Records(cheapBatch) {
+			isExpensive = err != nil
+			if isExpensive {
+				break
+			}
+			if !yield(r, nil) {
+				return
+			}
+			yielded++
+		}
+		if !isExpensive {
+			return
+		}
+		release, err := s.Reserve(ctx, maxDecodingBytes)
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+		defer release()
+		for r, err := range b.Records(anyBatch) {
+			if yielded > 0 && err == nil {
+				yielded--
+			} else if !yield(r, err) {
+				return
+			}
+		}
+	}
 }
 
 func sizeInMemory(r *record.Record) int {

@@ -44,6 +44,15 @@ func (d DeletedTopics) CheckAllAsked(ctx context.Context, client *kgo.Client) er
 	return errors.Join(errors.Join(d.Missing...), admin.CheckNoneFenced(ctx, client))
 }
 
+// ExplainMissingCopies says why no running broker has some partitions of a deleted topic, and what to do about that.
+func (d DeletedTopics) ExplainMissingCopies(ctx context.Context, client *kgo.Client) string {
+	if d.CheckAllAsked(ctx, client) != nil {
+		return "start the brokers that are down"
+	}
+	return "all brokers are up, and have given up those records for disk space or lost them; `stele events --topic " +
+		d.Topics[0].Topic + "` has the cause"
+}
+
 // DeletedTopic is a topic within its grace period, and what the running brokers keep of it.
 type DeletedTopic struct {
 	Topic      string     `json:"topic"`
@@ -61,6 +70,16 @@ type DeletedTopic struct {
 
 	// highWatermarks has, by partition, the highest one that a complete copy knows.
 	highWatermarks map[int32]int64
+}
+
+// IsEmpty reports whether the topic is known to have had no records.
+func (t DeletedTopic) IsEmpty() bool {
+	for _, highWatermark := range t.highWatermarks {
+		if highWatermark > 0 {
+			return false // all records of a tiered partition may be remote
+		}
+	}
+	return t.Bytes == 0 && len(t.WithoutCopy) == 0
 }
 
 // ListDeleted asks every running broker for the deleted topics with this name, or with any if it is empty. It lists
@@ -231,7 +250,7 @@ func currentLeaders(ctx context.Context, client *kgo.Client, t DeletedTopic) (de
 }
 
 // PurgeDeleted ends the grace period of a deleted topic. The brokers delete its records in the background. It needs
-// DELETE on the topic's name.
+// ALTER on the cluster, and DELETE on the topic's name.
 func PurgeDeleted(ctx context.Context, client *kgo.Client, name string, id kafka.UUID) error {
 	if _, err := call.PurgeTopic.Send(ctx, client, extension.NamedTopic{Name: name, ID: id}); err != nil {
 		return admin.WrapError("purge topic "+name, err)

@@ -209,13 +209,13 @@ func (i *InterimTopic) keep(ctx context.Context, client *kgo.Client, name, newNa
 		return fmt.Errorf("no broker lists the deleted topic with the id %s", i.TopicID)
 	}
 	t := list.Topics[at]
-	mayHaveRecords := t.Bytes > 0 || len(t.WithoutCopy) > 0
-	for _, highWatermark := range t.highWatermarks {
-		mayHaveRecords = mayHaveRecords || highWatermark > 0 // all records of a tiered partition may be remote
-	}
-	if !mayHaveRecords {
+	if t.IsEmpty() {
 		// A repeated command would otherwise put this empty topic in the place of the undeleted topic.
-		return PurgeDeleted(ctx, client, name, t.TopicID)
+		err := PurgeDeleted(ctx, client, name, t.TopicID)
+		if admin.IsDenied(err) {
+			return nil // an application may undelete its topic, but not purge; the empty topic ends with its grace period
+		}
+		return err
 	}
 	if err := Undelete(ctx, client, t, newName); err != nil {
 		return err

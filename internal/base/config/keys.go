@@ -325,6 +325,7 @@ var (
 	TopicPreallocate                          = boolKey[OfTopic]("preallocate")
 	TopicRemoteCopyLagBytes                   = numberKey[OfTopic]("remote.copy.lag.bytes")
 	TopicRemoteCopyLagMs                      = numberKey[OfTopic]("remote.copy.lag.ms")
+	TopicRemoteLogBackupEnable                = boolKey[OfTopic]("remote.log.backup.enable")
 	TopicRemoteLogBackupRetentionMs           = numberKey[OfTopic]("remote.log.backup.retention.ms")
 	TopicRemoteLogCopyDisable                 = boolKey[OfTopic]("remote.log.copy.disable")
 	TopicRemoteLogDeleteOnDisable             = boolKey[OfTopic]("remote.log.delete.on.disable")

@@ -15,7 +15,7 @@ func newBrokerList(e *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
 		Short: "List brokers with their state and partition counts",
-		Long: `Show the registered brokers: their addresses and racks, how many partitions each leads and has a
+		Long: `Show the registered brokers: their addresses, racks and versions, how many partitions each leads and has a
 replica of, and how many of its replicas are out of sync. The state is active, maintenance or
 draining, and fenced for a broker that is down or starting. A broker is demoted if it should not
 lead because of a fault: disk-stalled, crashing or unreachable.`,
@@ -23,20 +23,21 @@ lead because of a fault: disk-stalled, crashing or unreachable.`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.WithClient(cmd, command.FailFast, func(ctx context.Context, client *kgo.Client) error {
-				brokers, err := brokers.Loads(ctx, client)
+				loads, err := brokers.Loads(ctx, client)
 				if err != nil {
 					return err
 				}
-				return showBrokers(e, brokers)
+				brokers.AddReleases(ctx, client, loads)
+				return showBrokers(e, loads)
 			})
 		},
 	}
 }
 
 func showBrokers(e *command.Env, brokers []*brokers.BrokerLoad) error {
-	t := command.Table{Header: []string{"BROKER", "ADDRESS", "RACK", "STATE", "LEADS", "REPLICAS", "OUT OF SYNC"}}
+	t := command.Table{Header: []string{"BROKER", "ADDRESS", "RACK", "STATE", "LEADS", "REPLICAS", "OUT OF SYNC", "VERSION"}}
 	for _, b := range brokers {
-		t.Add(b.Broker.Broker, b.Address(), humanize.Text(b.Rack), b.State(), b.Leads, b.Replicas, b.OutOfSync)
+		t.Add(b.Broker.Broker, b.Address(), humanize.Text(b.Rack), b.State(), b.Leads, b.Replicas, b.OutOfSync, humanize.Text(b.Release))
 	}
 	return e.Show(brokers, t)
 }

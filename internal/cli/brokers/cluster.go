@@ -122,6 +122,10 @@ func quorumVerdict(view brokers.Cluster) string {
 }
 
 func showQuorum(e *command.Env, view brokers.Cluster) error {
+	if view.QuorumDenied {
+		e.PrintLine("The quorum is not shown, because that needs DESCRIBE on the cluster.")
+		return nil
+	}
 	e.PrintLine("%s", quorumVerdict(view))
 	if view.QuorumLeader >= 0 {
 		e.PrintLine("quorum epoch %d, metadata high watermark %s", view.QuorumEpoch,

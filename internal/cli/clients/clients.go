@@ -133,14 +133,14 @@ func watchClients(
 	o clientsOptions,
 ) error {
 	const clearScreen = "\x1b[H\x1b[2J"
-	separator := "\n"
-	if e.WritesToTerminal() {
-		separator = clearScreen
-	}
 	recorded, err := first, error(nil)
 	for ctx.Err() == nil {
-		if e.Output != "json" {
-			fmt.Fprint(e.Out, separator)
+		switch {
+		case e.Output == "json":
+		case e.WritesToTerminal():
+			command.ControlTerminal(e.Out, clearScreen)
+		default:
+			fmt.Fprintln(e.Out)
 		}
 		if err != nil {
 			fmt.Fprintln(e.Err, "stele: note:", err) // a broker may be restarting, so the next attempt can succeed

@@ -52,6 +52,8 @@ type Env struct {
 	In       io.Reader
 	Out, Err io.Writer
 
+	Release string // the version of this program
+
 	Bootstrap     []string
 	CommandConfig string
 	Profile       string
@@ -70,7 +72,8 @@ type Tree func(*Env) *cobra.Command
 
 // Run runs one command line of a tree, prints its error, and returns the exit status. Cancelling ctx interrupts it.
 func Run(ctx context.Context, newRoot Tree, args []string, in io.Reader, out, errOut io.Writer) int {
-	output := &pipeWriter{Writer: out}
+	output := &pipeWriter{Writer: escapingOnTerminal(out)}
+	errOut = escapingOnTerminal(errOut)
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	e := &Env{In: in, Out: output, Err: errOut, Abort: abort}

@@ -11,8 +11,6 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"golang.org/x/term"
-
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/invariant"
 )
@@ -159,19 +157,7 @@ func Age(timestamp int64) string {
 }
 
 // WritesToTerminal reports whether standard output is a terminal.
-func (e *Env) WritesToTerminal() bool {
-	out := e.Out
-	if pipe, ok := out.(*pipeWriter); ok {
-		out = pipe.Writer
-	}
-	return IsTerminal(out)
-}
-
-// IsTerminal reports whether a reader or a writer is a terminal.
-func IsTerminal(stream any) bool {
-	file, ok := stream.(*os.File)
-	return ok && term.IsTerminal(int(file.Fd()))
-}
+func (e *Env) WritesToTerminal() bool { return IsTerminal(e.Out) }
 
 // PrintIndented prints each line of each list after indent.
 func (e *Env) PrintIndented(indent string, lists ...[]string) {
@@ -189,10 +175,7 @@ func (e *Env) PrintSentence(clause string) {
 // both go to one terminal or log, a person reads the output, and it is not being copied.
 func (e *Env) OutputIsRedirected() bool {
 	describe := func(w io.Writer) (info os.FileInfo) {
-		if pipe, ok := w.(*pipeWriter); ok {
-			w = pipe.Writer
-		}
-		if file, ok := w.(*os.File); ok {
+		if file := fileOf(w); file != nil {
 			info, _ = file.Stat() // nil is the same as no other file
 		}
 		return info

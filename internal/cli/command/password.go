@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 
@@ -57,7 +56,7 @@ func (e *Env) PromptPassword(ctx context.Context, terminal *os.File, prompt stri
 		io.Writer
 	}{terminal, e.Err}, "").ReadPassword(prompt)
 	if errors.Is(err, io.EOF) {
-		fmt.Fprint(e.Err, "\r\n")
+		ControlTerminal(e.Err, "\r\n")
 		return "", errors.New("interrupted")
 	}
 	return password, errors.Join(err, ctx.Err())

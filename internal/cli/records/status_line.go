@@ -3,14 +3,12 @@ package records
 import (
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"sync"
 	"time"
 
-	"golang.org/x/term"
-
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/cli/command"
 )
 
 // statusLine shows the progress of find, redrive and produce. In a terminal it redraws one line, which makes way for
@@ -27,8 +25,7 @@ type statusLine struct {
 }
 
 func newStatusLine(w io.Writer) *statusLine {
-	file, isFile := w.(*os.File)
-	return &statusLine{w: w, inTerminal: isFile && term.IsTerminal(int(file.Fd())), shownAt: time.Now()}
+	return &statusLine{w: w, inTerminal: command.IsTerminal(w), shownAt: time.Now()}
 }
 
 func (s *statusLine) showRead(read, total int64) {
@@ -65,7 +62,8 @@ func (s *statusLine) drawLocked() {
 		parts = append(parts, fmt.Sprintf("searched %d of at most %d records", s.read, s.total))
 	}
 	if s.inTerminal {
-		fmt.Fprint(s.w, eraseLine, strings.Join(parts, ", "))
+		command.ControlTerminal(s.w, eraseLine)
+		fmt.Fprint(s.w, strings.Join(parts, ", "))
 		s.visible = true
 	} else {
 		fmt.Fprintln(s.w, "note:", strings.Join(parts, ", "))
@@ -76,7 +74,7 @@ func (s *statusLine) drawLocked() {
 func (s *statusLine) hide() (release func()) {
 	s.mu.Lock()
 	if s.visible {
-		fmt.Fprint(s.w, eraseLine)
+		command.ControlTerminal(s.w, eraseLine)
 		s.visible = false
 	}
 	return s.mu.Unlock

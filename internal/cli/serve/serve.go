@@ -125,7 +125,7 @@ func serve(ctx context.Context, e *command.Env, o serveOptions) error {
 	options := node.Options{
 		LogLevel: level, MemoryLimit: memory.Limit(), CollectGarbage: true, Profiles: profiles.Handler(),
 		Console: webconsole.New, Stores: backupcmd.Stores, Format: format.options, MemoryShortages: shortages,
-		AWSIdentity: s3store.AWSIdentity,
+		AWSIdentity: s3store.AWSIdentity, Release: e.Release,
 	}
 	options.OnReady = func(n *node.Node) {
 		background.Go(func() {

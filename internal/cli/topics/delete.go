@@ -260,8 +260,16 @@ func undelete(ctx context.Context, e *command.Env, client *kgo.Client, name stri
 		return err
 	}
 	t := list.Topics[0]
+	// A client that may not purge leaves an empty interim topic behind. Repeating its command must not put that topic in the place
+	// of the one that has just come back.
+	if isRepetitionPossible := o.id == "" && o.newName == "" && t.IsEmpty(); isRepetitionPossible {
+		if _, err := admin.DescribeTopicState(requests, client, name); err == nil {
+			return fmt.Errorf("topic %s was not undeleted, because the deleted topic has no records, and a topic with its name "+
+				"exists; pass --id=%s to replace that topic all the same", name, t.TopicID)
+		}
+	}
 	o.id = t.TopicID.String()
-	if err := checkUndelete(e, list, *o); err != nil {
+	if err := checkUndelete(requests, e, client, list, *o); err != nil {
 		return fmt.Errorf("topic %s was not undeleted: %w", name, err)
 	}
 	var interim *topics.InterimTopic
@@ -279,7 +287,7 @@ func undelete(ctx context.Context, e *command.Env, client *kgo.Client, name stri
 }
 
 // checkUndelete returns why the topic in list must not be undeleted, if there is a reason.
-func checkUndelete(e *command.Env, list topics.DeletedTopics, o undeleteOptions) error {
+func checkUndelete(ctx context.Context, e *command.Env, client *kgo.Client, list topics.DeletedTopics, o undeleteOptions) error {
 	if len(list.Topics) > 1 {
 		var choices []string
 		for _, t := range list.Topics {
@@ -292,8 +300,9 @@ func checkUndelete(e *command.Env, list topics.DeletedTopics, o undeleteOptions)
 		return err
 	}
 	if missing := list.Topics[0].WithoutCopy; len(missing) > 0 && !o.partial {
-		return noLocalCopyError{errors.Join(fmt.Errorf("no running broker has all records of %s; start the brokers that are down, or pass "+
-			"--partial to undelete the rest", namePartitions(e, missing)), errors.Join(list.Missing...))}
+		err := fmt.Errorf("no running broker has all records of %s; %s; or pass --partial to undelete the rest",
+			namePartitions(e, missing), list.ExplainMissingCopies(ctx, client))
+		return noLocalCopyError{errors.Join(err, errors.Join(list.Missing...))}
 	}
 	return nil
 }
@@ -366,7 +375,7 @@ func newTopicPurge(e *command.Env) *cobra.Command {
 		Short: "Free the space of a deleted topic now, so that it cannot be undeleted",
 		Long: `End the grace period of the deleted topics with this name. The brokers delete their records from the
 disks and the remote store in the background; one that is down does so when it returns. A topic that
-has the name now is not affected. It needs DELETE on the topic.`,
+has the name now is not affected. It needs DELETE on the topic, and ALTER on the cluster.`,
 		Example: "  stele topic purge orders\n  stele topic purge orders --id q1Sh-9_ISia_zwGINzRvyQ --yes",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

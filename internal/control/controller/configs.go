@@ -280,6 +280,11 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 		return err
 	}
 	stored := o.img.Config(resource)
+	if resource.Type == metadata.ResourceTopic {
+		if err := o.checkSafetyNets(resource.Name, stored, after); err != nil {
+			return err
+		}
+	}
 	minISRChanged := false
 	var recs []metadata.Record
 	for _, ch := range changes {

@@ -73,6 +73,8 @@ type At struct {
 	Client *Client
 	// Owner is charged for the topics, and the settings of topics and groups, that the request creates.
 	Owner fair.Owner
+	// IsTenant is set if the client lacks ALTER_CONFIGS on the cluster. Only requests that set a topic's settings need it.
+	IsTenant bool
 }
 
 // Result is the outcome of a request. The caller appends and replays Records, and returns Reply once they and all
@@ -187,13 +189,14 @@ type op struct {
 	client   *Client
 	throttle time.Duration
 	owner    fair.Owner // At.Owner
+	isTenant bool       // At.IsTenant
 }
 
 // begin starts an operation on the latest image, which includes uncommitted changes.
 func (c *Controller) begin(at At) *op {
 	return &op{
 		c: c, now: at.Now, next: at.Next, delta: metadata.NewDelta(c.img), img: c.img,
-		topics: map[string]topicSettings{}, client: at.Client, owner: at.Owner,
+		topics: map[string]topicSettings{}, client: at.Client, owner: at.Owner, isTenant: at.IsTenant,
 	}
 }
 

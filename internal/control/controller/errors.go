@@ -44,6 +44,7 @@ var (
 	ErrTokenNotFound               = errors.New("DELEGATION_TOKEN_NOT_FOUND")
 	ErrTokenOwnerMismatch          = errors.New("DELEGATION_TOKEN_OWNER_MISMATCH")
 	ErrTokenExpired                = errors.New("DELEGATION_TOKEN_EXPIRED")
+	ErrClusterAuthorizationFailed  = errors.New("CLUSTER_AUTHORIZATION_FAILED")
 	ErrInvalidPrincipalType        = errors.New("INVALID_PRINCIPAL_TYPE")
 )
 

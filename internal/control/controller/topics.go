@@ -188,6 +188,9 @@ func (o *op) newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]strin
 		checkSupported(metadata.ResourceTopic, nil, overrides)); err != nil {
 		return nil, nil, errorf(ErrInvalidConfig, "%v", err)
 	}
+	if err := o.checkSafetyNets(t.Topic, nil, overrides); err != nil {
+		return nil, nil, err
+	}
 	return overrides, recs, nil
 }
 

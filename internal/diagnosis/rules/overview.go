@@ -13,7 +13,7 @@ import (
 // StaleMark returns the suffix for a state that may be out of date, or "". Only an active controller fences brokers and
 // changes leaders and ISRs, so without one the metadata does not show what has failed since.
 func StaleMark(view brokers.Cluster) string {
-	if view.QuorumLeader < 0 {
+	if view.LacksController() {
 		return " (last known)"
 	}
 	return ""
@@ -25,7 +25,7 @@ func CheckOverview(view brokers.Cluster) (found []Finding) {
 	add := func(check string, severity Severity, summary string, nodes ...int32) {
 		found = append(found, Finding{Check: check, Severity: severity, Summary: summary, Nodes: nodes})
 	}
-	if view.QuorumLeader < 0 {
+	if view.LacksController() {
 		add(NoController, Critical, "no active controller was found")
 	}
 	var fenced []int32

@@ -167,7 +167,7 @@ var (
 		Name: "SourcePoint", To: Broker, Changes: true, OnCluster: describe, Unaudited: true, MaxBytes: large,
 		Doc: "Takes a restore point for a link of another cluster, and delays compaction for that link. Only the " +
 			"unfenced broker with the lowest ID accepts it.",
-		OnResources: "Each topic needs READ, and each group needs DESCRIBE.",
+		OnResources: "READ on at least one topic. Each topic needs READ, and each group needs DESCRIBE.",
 	})
 	SourcePointStep = declare[extension.SourcePointStep, extension.SourcePointPart](Spec{
 		Name: "SourcePointStep", To: Broker, Changes: true, OnCluster: clusterAction, MaxBytes: mirrorReport,
@@ -210,7 +210,7 @@ var (
 			"ALTER on the cluster. Another name needs CREATE on that name, and READ on the old name.",
 	})
 	PurgeTopic = declare[extension.NamedTopic, None](Spec{
-		Name: "PurgeTopic", To: Controller, Changes: true, MaxBytes: small, Timeout: 15 * time.Second,
+		Name: "PurgeTopic", To: Controller, Changes: true, OnCluster: alter, MaxBytes: small, Timeout: 15 * time.Second,
 		Doc:         "Ends the grace period of a deleted topic.",
 		OnResources: "DELETE on the cluster or the topic.",
 	})

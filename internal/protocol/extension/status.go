@@ -15,6 +15,8 @@ type NodeStatus struct {
 	MetadataLagMs int64 `json:"metadataLagMs"`
 	// TimeMs is the broker's clock in Unix milliseconds, or 0 if its version does not report it.
 	TimeMs int64 `json:"timeMs,omitempty"`
+	// Release is the version of the broker's program. It is empty if Denied is set, and for release 0.1.0.
+	Release string `json:"release,omitempty"`
 	// KRaftVersion is the kraft.version in the control records of the metadata log, which is what Apache Kafka reads.
 	KRaftVersion int16 `json:"kraftVersion,omitempty"`
 	// Denied is set if the client lacks DESCRIBE on the cluster. The following fields are then unset.

@@ -2,7 +2,9 @@ package record
 
 import (
 	"bytes"
+	"cmp"
 	"iter"
+	"slices"
 	"sync"
 )
 
@@ -38,6 +40,8 @@ func (r *Record) Clone() *Record {
 type Limits struct {
 	// MaxDecompressed is the maximum decompressed size in bytes. 0 means 2^31-1.
 	MaxDecompressed int64
+	// MaxHeaders is the maximum number of headers of a record, each of which takes 48 bytes. 0 means 2^20.
+	MaxHeaders int32
 }
 
 // InternalLimits bounds the batches of internal topics. Their records are read whole, and a client with write access
@@ -47,12 +51,13 @@ var InternalLimits = Limits{MaxDecompressed: 32 << 20}
 // RecordIterator decompresses and iterates over a batch's records. It validates each record's structure and the record
 // count, but not the CRC or offset order.
 type RecordIterator struct {
-	src   source
-	rec   Record
-	count int32
-	index int32
-	err   error
-	done  bool
+	src        source
+	rec        Record
+	count      int32
+	index      int32
+	maxHeaders int32
+	err        error
+	done       bool
 }
 
 var iterators = sync.Pool{New: func() any { return new(RecordIterator) }}
@@ -61,6 +66,7 @@ var iterators = sync.Pool{New: func() any { return new(RecordIterator) }}
 func NewRecordIterator(b Batch, limits Limits) *RecordIterator {
 	it := iterators.Get().(*RecordIterator)
 	it.count, it.index, it.err, it.done = b.Count(), 0, nil, false
+	it.maxHeaders = cmp.Or(limits.MaxHeaders, maxHeaders)
 	if it.count < 0 {
 		it.err = invalidBatch("record count %d", it.count)
 		return it
@@ -124,11 +130,11 @@ func (it *RecordIterator) read() string {
 		return reasonOverrun
 	}
 	it.src.r += length
-	return it.rec.parse(b[:length:length])
+	return it.rec.parse(b[:length:length], it.maxHeaders)
 }
 
 // parse reads the body of a record, which must fill b exactly. Key, value and headers point into b.
-func (r *Record) parse(b []byte) string {
+func (r *Record) parse(b []byte, headerLimit int32) string {
 	if len(b) == 0 {
 		return reasonFixed
 	}
@@ -159,10 +165,10 @@ func (r *Record) parse(b []byte) string {
 	if n == 0 || headers < 0 || int(headers) > len(b) {
 		return reasonHeaderCount
 	}
-	if headers > maxHeaders {
+	if headers > headerLimit {
 		return reasonManyHeaders
 	}
-	r.Headers = r.Headers[:0]
+	r.Headers = slices.Grow(r.Headers[:0], int(headers)) // growing by steps would allocate five times as much
 	for range headers {
 		var h Header
 		h.Key, b, ok = field(b)

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
@@ -39,9 +40,15 @@ func (m *Manager) discardLog(tp kafka.TopicPartition, topicID kafka.UUID) {
 	m.deleteLog(tp, log.Discard)
 }
 
-// reviewRestorables ends the grace period of the kept logs that img shows to be unwanted, and protects those of undeleted
-// topics.
+// reviewRestorables ends the grace period of the kept logs that img shows to be unwanted, protects those of undeleted
+// topics, and charges the others to whoever has deleted their topic.
 func (m *Manager) reviewRestorables(img *metadata.Image) {
+	m.o.Dirs.AssignRestorables(func(id kafka.UUID) fair.Owner {
+		if deleted, listed := img.DeletedTopics().Get(id); listed {
+			return deleted.Deletion.By
+		}
+		return ""
+	})
 	m.o.Dirs.ProtectRestorables(func(note log.Discarded) bool {
 		_, undeleted := img.TopicByID(note.Restorable.TopicID)
 		// The deletion of the topic that has taken a reserved name must not displace these records.

@@ -57,7 +57,9 @@ func (a *ControllerAPI) alterConfigs(r *network.Request) (kmsg.Response, error) 
 		results = append(results, result)
 	}
 	allowed := withResources(r.Msg, indexes)
+	isTenant := !permitsCluster(r, security.AlterConfigs)
 	reply, err := do[controller.AlterConfigsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
+		at.IsTenant = isTenant
 		if isIncremental {
 			return c.IncrementalAlterConfigs(at, allowed.(*kmsg.IncrementalAlterConfigsRequest))
 		}
@@ -66,8 +68,16 @@ func (a *ControllerAPI) alterConfigs(r *network.Request) (kmsg.Response, error) 
 	for i, outcome := range reply.Resources {
 		result := &results[indexes[i]]
 		result.ErrorCode, result.ErrorMessage = faultCode(outcome.Err), faultMessage(outcome.Err)
+		auditWeakenedTopic(r, outcome.Err)
 	}
 	return alterConfigsResponse(r.Msg, results, 0), err
+}
+
+// auditWeakenedTopic records the denial if the controller has rejected a topic's settings because of controller.At.IsTenant.
+func auditWeakenedTopic(r *network.Request, fault *controller.Error) {
+	if faultCode(fault) == kerr.ClusterAuthorizationFailed.Code {
+		authorizeCluster(r, security.AlterConfigs)
+	}
 }
 
 // authorizeAlterConfigs returns the initial result for a resource, with an error code if access is denied.

@@ -21,8 +21,10 @@ func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) 
 	allowed.Topics, denied = partition(req.Topics, func(t kmsg.CreateTopicsRequestTopic) bool {
 		return authorizeCreate(r, t.Topic)
 	})
+	isTenant := !permitsCluster(r, security.AlterConfigs)
 	reply, throttle, err := doCharged[controller.CreateTopicsReply](a, r, 6,
 		func(c *controller.Controller, at controller.At) controller.Result {
+			at.IsTenant = isTenant
 			return c.CreateTopics(at, &allowed)
 		})
 	if err != nil {
@@ -32,6 +34,7 @@ func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) 
 	resp.ThrottleMillis = throttle
 	for i := range reply.Topics {
 		resp.Topics = append(resp.Topics, createdTopic(r, &reply.Topics[i]))
+		auditWeakenedTopic(r, reply.Topics[i].Err)
 	}
 	for i := range denied {
 		t := kmsg.NewCreateTopicsResponseTopic()

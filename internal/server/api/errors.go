@@ -158,6 +158,7 @@ var sentinels = []struct {
 	{controller.ErrTokenNotFound, kerr.DelegationTokenNotFound},
 	{controller.ErrTokenOwnerMismatch, kerr.DelegationTokenOwnerMismatch},
 	{controller.ErrTokenExpired, kerr.DelegationTokenExpired},
+	{controller.ErrClusterAuthorizationFailed, kerr.ClusterAuthorizationFailed},
 	{controller.ErrInvalidPrincipalType, kerr.InvalidPrincipalType},
 	{controller.ErrTopicDeletionDisabled, kerr.TopicDeletionDisabled},
 	{controller.ErrNotController, kerr.NotController},

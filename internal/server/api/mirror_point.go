@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
@@ -14,6 +16,9 @@ import (
 
 // sourcePoint serves call.SourcePoint. The client learns nothing that it could not fetch.
 func (a *brokerAPI) sourcePoint(r *network.Request, query extension.SourcePointQuery) (shown extension.SourcePoint, _ error) {
+	if !a.authorizeMirroring(r) {
+		return shown, kerr.TopicAuthorizationFailed
+	}
 	r.Enter(activity.Replication)
 	link := fmt.Sprintf("%s:%s %.512s", r.Principal.Type, r.Principal.Name, query.Link)
 	point, err := a.LinkPoints.Take(r.Context(), link, a.permittedNeeds(r, query.Needs))
@@ -33,6 +38,23 @@ func (a *brokerAPI) sourcePoint(r *network.Request, query extension.SourcePointQ
 		}
 	}
 	return shown, nil
+}
+
+// authorizeMirroring reports whether the client may read a topic that a link could copy. A restore point delays all writes, so
+// a client that may only describe the cluster must not be able to ask for points.
+func (a *brokerAPI) authorizeMirroring(r *network.Request) bool {
+	hasTopics := false
+	for name := range a.image().Topics().All() {
+		if kafka.OwnedByCluster(name) {
+			continue
+		}
+		if permitsTopic(r, security.Read, name) {
+			return true
+		}
+		hasTopics = true
+	}
+	// A link can be older than the first topic of its source. Until then, a point delays no application.
+	return !hasTopics || authorizeTopic(r, security.Read, "*") // this audits the denial
 }
 
 // permittedNeeds returns the needs for existing partitions that the client may read, each at most once.

@@ -72,6 +72,8 @@ func decodePoint(resp *kmsg.DescribeClusterResponse) (none extension.SourcePoint
 		return none, errNoPoints
 	case errors.Is(err, kerr.ClusterAuthorizationFailed):
 		return none, errPointsDenied
+	case errors.Is(err, kerr.TopicAuthorizationFailed):
+		return none, errors.New("the source denies the link READ on every topic, and so takes no restore points; grant it there")
 	case isExplained:
 		return none, fmt.Errorf("the source cannot take a restore point: %.300s", explained.Message)
 	case err != nil:

@@ -173,10 +173,16 @@ func (c *conn) recordAuthentication(err error) {
 	c.srv.metrics.authentication(c.ln.name, c.mechanism, result)
 	if err != nil {
 		client := activity.Client{Principal: authn.ClaimedPrincipal(err), Host: c.ip.String()}
+		actor := "client at " + client.Host
+		if c.browser.IsValid() {
+			// No application uses the console. With the name that was typed, a guess would pass for a failing application.
+			client = activity.Client{Host: c.browser.String()}
+			actor = "browser at " + client.Host
+		}
 		c.srv.recordRefusal(client, activity.AuthenticationFailed, authenticationCause(err), fmt.Sprintf("listener %s: %v", c.ln.name, err))
 		c.srv.opts.Ledger.Record(c.srv.log, events.Entry{
-			Reason: events.AuthenticationFailed, Cause: err.Error(), Actor: "client at " + c.ip.String(),
-			Info: events.AuthenticationInfo{Host: c.ip.String(), Listener: c.ln.name, Mechanism: c.mechanism},
+			Reason: events.AuthenticationFailed, Cause: err.Error(), Actor: actor,
+			Info: events.AuthenticationInfo{Host: client.Host, Listener: c.ln.name, Mechanism: c.mechanism},
 		})
 	}
 }
@@ -357,6 +363,7 @@ func (c *conn) login(ctx context.Context, server *authn.Server) error {
 	if err != nil {
 		return err
 	}
+	c.browser = c.srv.browserBehind(c.nc)
 	mechanism := r.Msg.(*kmsg.SASLHandshakeRequest).Mechanism
 	resp := &kmsg.SASLHandshakeResponse{SupportedMechanisms: server.Mechanisms}
 	exchange := server.Begin(mechanism, c.ip)

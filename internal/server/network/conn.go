@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"sync"
@@ -80,6 +81,7 @@ type conn struct {
 
 	software, softwareVersion string                    // set by ApiVersions, which never overlaps other requests
 	broker                    *extension.BrokerIdentity // set by ApiVersions; unverified
+	browser                   netip.Addr                // set by a login of the console; see Server.ConnectedFor
 
 	allowanceUsed           atomic.Int64 // bytes of requestAllowance
 	bytesRead, bytesWritten atomic.Int64 // for enforceRate

@@ -144,6 +144,7 @@ type Server struct {
 	quota   *clientQuotas
 
 	expensiveTurns *budget.Budget // see CPU
+	browsers       sync.Map       // see ConnectedFor; from the console's end of a connection, as text, to a netip.Addr
 
 	brokerLimits atomic.Pointer[RequestLimits] // never nil
 

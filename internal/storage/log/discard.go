@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
@@ -73,8 +74,9 @@ type Discarded struct {
 	// Dir has the segment files.
 	Dir string `json:"-"`
 
-	purged    bool // see Dirs.PurgeRestorables
-	protected bool // see Dirs.ProtectRestorables
+	purged    bool       // see Dirs.PurgeRestorables
+	protected bool       // see Dirs.ProtectRestorables
+	owner     fair.Owner // see Dirs.AssignRestorables
 	// unsavedIn is empty, unless a full disk has kept this note out of its directory. Then it is the present path of that
 	// directory, which differs from Dir after postponeRename.
 	unsavedIn string
@@ -452,7 +454,8 @@ func (ld *logDir) takeUnwanted(wanted func(Discarded) bool, maxBytes int64) (unw
 }
 
 // sortForDeletion puts notes that exceed maxBytes together in the order in which they are given up. The records that
-// somebody meant to remove go first, the oldest of them before the others.
+// somebody meant to remove go first. Among them, each step takes the oldest note of the owner who has the most bytes left, so
+// that a tenant who deletes many topics displaces only its own.
 func sortForDeletion(notes []Discarded, maxBytes int64) {
 	topicBytes := map[kafka.UUID]int64{}
 	for _, note := range notes {
@@ -465,8 +468,18 @@ func sortForDeletion(notes []Discarded, maxBytes int64) {
 	tooLarge := func(note Discarded) bool {
 		return note.Restorable != nil && topicBytes[note.Restorable.TopicID] > maxBytes
 	}
+	slices.SortStableFunc(notes, func(a, b Discarded) int { return cmp.Compare(a.Time, b.Time) })
+	// ownerBytes has, for the directory of each note, what its owner has left when the owner's older notes are gone.
+	ownerBytes, byOwner := map[string]int64{}, map[fair.Owner]int64{}
+	for _, note := range slices.Backward(notes) {
+		if note.Requested && !note.protected && !tooLarge(note) {
+			byOwner[note.owner] += note.Bytes
+			ownerBytes[note.Dir] = byOwner[note.owner]
+		}
+	}
 	slices.SortStableFunc(notes, func(a, b Discarded) int {
-		return cmp.Or(compareBool(tooLarge(b), tooLarge(a)), compareBool(b.Requested, a.Requested), cmp.Compare(a.Time, b.Time))
+		return cmp.Or(compareBool(tooLarge(b), tooLarge(a)), compareBool(b.Requested, a.Requested),
+			cmp.Compare(ownerBytes[b.Dir], ownerBytes[a.Dir]))
 	})
 }
 

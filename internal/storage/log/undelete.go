@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 )
@@ -144,6 +145,19 @@ func (d *Dirs) ProtectRestorables(selected func(Discarded) bool) {
 		ld.mu.Lock()
 		for i, note := range ld.discarded {
 			ld.discarded[i].protected = note.Restorable != nil && selected(note)
+		}
+		ld.mu.Unlock()
+	}
+}
+
+// AssignRestorables says in whose share of Grace.MaxBytes the log of each deleted topic counts.
+func (d *Dirs) AssignRestorables(ownerOf func(topicID kafka.UUID) fair.Owner) {
+	for _, ld := range d.dirs {
+		ld.mu.Lock()
+		for i, note := range ld.discarded {
+			if note.Restorable != nil {
+				ld.discarded[i].owner = ownerOf(note.Restorable.TopicID)
+			}
 		}
 		ld.mu.Unlock()
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/storage/diskspace"
@@ -339,5 +340,30 @@ func TestDeletedTopicThatExceedsTheLimitOfBytesAloneDisplacesNoOther(t *testing.
 	b.dirs.Housekeep(b.now)
 	if kept := b.dirs.Discarded(); len(kept) != 2 || kept[1].Topic != "small" {
 		t.Errorf("got %+v, want the topic small and one partition of large", kept)
+	}
+}
+
+func TestATenantThatDeletesManyTopicsDisplacesOnlyItsOwn(t *testing.T) {
+	b := newBroker(t, "/data").startWithGrace(undeletedVerdict)
+	defer b.stop()
+	var size int64
+	for _, topic := range []string{"a1", "b1", "b2", "b3", "b4"} {
+		tp := kafka.TopicPartition{Topic: topic}
+		l, err := b.dirs.Create(tp, [16]byte{topic[0], topic[1]}, DefaultConfig(), "", true)
+		if err != nil {
+			t.Fatal(err)
+		}
+		b.produce(topic, 0, 1)
+		size = l.Size()
+		if err := b.dirs.DeleteRestorable(tp); err != nil {
+			t.Fatal(err)
+		}
+		b.now = b.now.Add(time.Second)
+	}
+	b.dirs.AssignRestorables(func(id kafka.UUID) fair.Owner { return fair.Owner(id[:1]) })
+	b.dirs.SetGrace(Grace{Ms: time.Hour.Milliseconds(), MaxBytes: 3 * size})
+	b.dirs.Housekeep(b.now)
+	if kept := b.dirs.Discarded(); len(kept) != 3 || kept[1].Topic != "b3" || kept[2].Topic != "a1" {
+		t.Errorf("got %+v, want the topics b4, b3 and a1", kept)
 	}
 }

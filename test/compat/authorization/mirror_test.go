@@ -60,6 +60,9 @@ func TestARestorePointForALinkHasOnlyTheTopicsThatItMayRead(t *testing.T) {
 	c := newTenants(t)
 	c.allow("alice", grant{op: kmsg.ACLOperationDescribe, kind: kmsg.ACLResourceTypeCluster}, "*")
 	c.allow("alice", onTopic(kmsg.ACLOperationDescribe), "*")
+	// A monitor could otherwise delay all writes twice a second.
+	c.expect("alice", "", call.SourcePoint.Request(extension.SourcePointQuery{}), kerr.TopicAuthorizationFailed)
+	harness.Contains(t, c.events("admin"), "User:alice")
 	c.allow("alice", onTopic(kmsg.ACLOperationRead), "open")
 	harness.Eventually(t, time.Minute, 100*time.Millisecond, func() error {
 		resp, err := c.send(wire.ScopeBroker, "alice", "", call.SourcePoint.Request(extension.SourcePointQuery{}))

@@ -39,7 +39,7 @@ func TestUndeleteNeedsCreateAndOwnershipOrAlterOnTheCluster(t *testing.T) {
 	}
 }
 
-func TestDeletedTopicsAreListedWithDescribeAndPurgedWithDelete(t *testing.T) {
+func TestDeletedTopicsAreListedWithDescribeAndPurgedWithDeleteAndAlterOnTheCluster(t *testing.T) {
 	t.Parallel()
 	c := newTenants(t)
 	open, secret := c.deleteAs("admin", "open"), c.deleteAs("admin", "secret")
@@ -57,8 +57,10 @@ func TestDeletedTopicsAreListedWithDescribeAndPurgedWithDelete(t *testing.T) {
 	}
 	list(`{"name":"secret"}`, kerr.TopicAuthorizationFailed)
 	list("[", kerr.InvalidRequest)
-	purge("open", open, kerr.TopicAuthorizationFailed)
 	c.allow("alice", onTopic(kmsg.ACLOperationDelete), "open")
+	purge("open", open, kerr.ClusterAuthorizationFailed)
+	c.allow("alice", grant{op: kmsg.ACLOperationAlter, kind: kmsg.ACLResourceTypeCluster}, "*")
+	purge("secret", secret, kerr.TopicAuthorizationFailed)
 	purge("open", secret, kerr.UnknownTopicID)
 	purge("open", open, nil)
 	if got := list("{}", nil); got != "[]" {
@@ -95,4 +97,44 @@ func TestAProducerWithoutCreateWaitsForATopicThatCanBeUndeleted(t *testing.T) {
 	lookUp("secret", kerr.TopicAuthorizationFailed)
 	c.expect("admin", "", call.PurgeTopic.Request(extension.NamedTopic{Name: "open", ID: id}), nil)
 	lookUp("open", kerr.TopicAuthorizationFailed)
+}
+
+func TestTheOwnerOfATopicCannotRemoveItsSafetyNets(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t, "remote.log.storage.system.enable=true", "remote.log.storage.url=file://"+t.TempDir(),
+		"remote.log.backup.interval.ms=300000")
+	c.allow("alice", onTopic(kmsg.ACLOperationAll), "open")
+	set := func(user, name, value string, want error) {
+		t.Helper()
+		c.expect(user, "", &kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "open",
+			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: name, Value: &value}},
+		}}}, want)
+	}
+	for name, values := range map[string]struct{ safer, weaker string }{
+		"deletion.protection.enable":     {"true", "false"},
+		"remote.log.backup.enable":       {"true", "false"},
+		"remote.log.backup.retention.ms": {"9999999999", "0"},
+	} {
+		set("alice", name, values.safer, nil)
+		set("alice", name, values.weaker, kerr.ClusterAuthorizationFailed)
+	}
+	set("alice", "retention.ms", "-1", nil)
+	set("alice", "retention.reader.wait.ms", "0", kerr.ClusterAuthorizationFailed)
+	// This older API removes every setting that the request omits.
+	c.expect("alice", "", &kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{
+		ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "open",
+	}}}, kerr.ClusterAuthorizationFailed)
+	set("alice", "remote.storage.enable", "true", nil)
+	set("alice", "remote.log.copy.disable", "true", kerr.ClusterAuthorizationFailed)
+	withoutBackup := newTopic("open-2")
+	withoutBackup.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "remote.log.backup.enable", Value: new("false")}}
+	c.expect("alice", "", &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{withoutBackup}},
+		kerr.ClusterAuthorizationFailed)
+	if recorded := c.events("admin"); !strings.Contains(recorded, "ALTER_CONFIGS") {
+		t.Errorf("got the events %s, want the denial of ALTER_CONFIGS", recorded)
+	}
+
+	c.allow("alice", grant{op: kmsg.ACLOperationAlterConfigs, kind: kmsg.ACLResourceTypeCluster}, "*")
+	set("alice", "deletion.protection.enable", "false", nil)
 }
