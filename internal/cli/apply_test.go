@@ -4,9 +4,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // applying is a secured node, on which the user ann is an administrator by her ACLs.
@@ -144,4 +147,83 @@ func TestApplyDoesNotWaitAfterARejectedLogin(t *testing.T) {
 	a := startApplying(t)
 	a.admin = a.client("SCRAM", "SASL_SSL", "server", login("ann", "wrong"))
 	a.apply(shopFile, "--wait 1h", 1, "password")
+}
+
+func TestApplyNeverBringsBackThePasswordOfADeletedUser(t *testing.T) {
+	a := startApplying(t)
+	expectRejected := func(password string) {
+		t.Helper()
+		file := a.client("SCRAM", "SASL_SSL", "server", login("shop", password))
+		if r := a.run(file, "x\n", "produce", "orders"); r.status != 1 {
+			t.Errorf("the leaked password has given %+v, want a rejected login", r)
+		}
+	}
+	a.apply(shopFile, "", 0)
+	leaked, err := os.ReadFile(filepath.Join(a.dir, "clients", "shop", "password"))
+	must(t, err)
+	a.ok(a.admin, "", "user", "delete", "shop", "--yes")
+	a.apply(shopFile, "", 0, "+ user shop: it was deleted, so it gets a new password")
+	expectRejected(strings.TrimSpace(string(leaked)))
+	a.ok(a.clientOf("shop"), "x\n", "produce", "orders")
+
+	given := "applications: {shop: {writes: [orders], passwordFile: shop.password}}"
+	a.write("shop.password", "leaked-as-well")
+	a.apply(given, "", 0, "replace the password")
+	a.ok(a.admin, "", "user", "delete", "shop", "--yes")
+	a.apply(given, "", 1, "put a new password into shop.password")
+	expectRejected("leaked-as-well")
+	a.write("shop.password", "a-new-password")
+	a.apply(given, "", 0, "+ user shop")
+}
+
+func TestApplyGivesNoClusterThePasswordsOfAnother(t *testing.T) {
+	staging := startApplying(t)
+	staging.apply(shopFile, "", 0)
+	production := startSecured(t, 0)
+	production.ok("", "", "acl", "add", "--allow-principal", "User:ann", "--operation", "all", "--cluster", "--topic", "*")
+	administrator, path := production.client("SCRAM", "SASL_SSL", "server"), filepath.Join(staging.dir, "cluster.yaml")
+
+	if r := production.run(administrator, "", "apply", path); r.status != 1 || !strings.Contains(r.err, "own directory with --clients") {
+		t.Errorf("got %+v, want the client files of the other cluster to be rejected", r)
+	}
+	production.ok(administrator, "", "apply", path, "--clients", t.TempDir())
+	staging.ok(staging.clientOf("shop"), "x\n", "produce", "orders")
+
+	// The cluster now looks as before a restore, which would bring back the user with its password.
+	staging.ok(staging.admin, "", "topic", "delete", "orders", "ann", "secret", "--yes")
+	staging.ok(staging.admin, "", "user", "delete", "shop", "--yes")
+	staging.apply(shopFile, "", 1, "restore the backup first")
+}
+
+func TestEachRoleAllowsItsWorkAndAPersonWhoLeavesIsLockedOut(t *testing.T) {
+	a := startApplying(t)
+	const topics = "topics: {orders: {}}\n"
+	a.apply(topics+"people: {vic: {role: viewer}, olga: {role: operator}, ada: {role: admin}}", "", 0, "+ user ada")
+	people := []string{"vic", "olga", "ada"}
+	for _, work := range []struct{ line, lowestAllowed string }{
+		{"cluster describe", "vic"},
+		{"consume orders --from earliest --stop-at-end", "vic"},
+		{"config set --topic orders deletion.protection.enable=true", "olga"},
+		{"config set --topic orders deletion.protection.enable=false", "ada"},
+		{"acl add --allow-principal User:guest --operation read --topic orders", "ada"},
+	} {
+		for i, person := range people {
+			isAllowed := i >= slices.Index(people, work.lowestAllowed)
+			if r := a.run(a.clientOf(person), "", strings.Fields(work.line)...); (r.status == 0) != isAllowed {
+				t.Errorf("%s of %s has given %+v, want allowed=%t", work.line, person, r, isAllowed)
+			}
+		}
+	}
+	harness.Contains(t, a.ok(a.admin, "", "apply", "--export"), "ada: {role: admin}", "vic: {role: viewer}")
+
+	// A file that says nothing about people must not remove an administrator.
+	a.apply(topics+"users: {vic: {}, olga: {}}", "--prune --yes", 0, "Nothing was changed")
+	later := topics + "people: {olga: {role: viewer}}"
+	a.apply(later, "--check", 1, "User:olga: allow all on topic *")
+	a.apply(later, "--prune --yes", 0, "- user ada", "- user vic")
+	for person, line := range map[string]string{"ada": "topic list", "olga": "topic create more"} {
+		if r := a.run(a.clientOf(person), "", strings.Fields(line)...); r.status != 1 {
+			t.Errorf("%s of %s has given %+v, want a rejection", line, person, r)
+		}
+	}
 }

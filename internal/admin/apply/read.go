@@ -32,7 +32,7 @@ import (
 func Read(ctx context.Context, client *kgo.Client) (*desired.Cluster, error) {
 	cluster := &desired.Cluster{Topics: map[string]desired.Topic{}, Quotas: map[string]desired.Quota{}}
 	type reader func(context.Context, *kgo.Client, *desired.Cluster) error
-	for _, read := range []reader{readTopics, readSettings, readApplications, readUsers, readACLs, readQuotas} {
+	for _, read := range []reader{readID, readTopics, readSettings, readApplications, readUsers, readACLs, readQuotas} {
 		limited, cancel := context.WithTimeout(ctx, admin.RequestTimeout)
 		err := read(limited, client, cluster)
 		cancel()
@@ -41,6 +41,15 @@ func Read(ctx context.Context, client *kgo.Client) (*desired.Cluster, error) {
 		}
 	}
 	return cluster, nil
+}
+
+func readID(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
+	described, err := admin.RequestCluster(ctx, client)
+	if err != nil {
+		return admin.WrapError("describe the cluster", err)
+	}
+	cluster.ID = described.ClusterID
+	return nil
 }
 
 func readTopics(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {

@@ -260,7 +260,7 @@ func oneLine(node *yaml.Node) string {
 func (c *comparison) compareApplications() {
 	omitted := map[string]bool{}
 	for _, stored := range c.cluster.Applications {
-		omitted[stored.Name] = c.hasSection("applications") || c.hasSection("users")
+		omitted[stored.Name] = c.listsUsers()
 	}
 	for _, user := range c.file.Users {
 		if user.IsApplication {

@@ -12,6 +12,7 @@ import (
 
 // Cluster is the state of a cluster, as far as a file can describe it.
 type Cluster struct {
+	ID       string
 	Topics   map[string]Topic // without the internal topics
 	Users    []string         // sorted
 	ACLs     []ACL

@@ -94,7 +94,7 @@ type Plan struct {
 
 // Compare returns the changes that make a cluster match a file.
 func Compare(file *File, cluster *Cluster, options Options) Plan {
-	c := comparison{file: file, cluster: cluster, options: options, administrators: cluster.administratorsByACL()}
+	c := comparison{file: file, cluster: cluster, options: options, administrators: protectedAdministrators(file, cluster)}
 	if line, isPresent := file.Sections["settings"]; isPresent {
 		c.compareSettings(Change{Kind: OfClusterSetting, Line: line}, file.Settings, cluster.Settings, isEssential)
 	}

@@ -29,8 +29,8 @@ func (c *comparison) compareUsers() {
 		hasNewPassword := slices.Contains(c.options.ChangedPasswords, user.Name)
 		mayBeAdministrator := c.isAdministrator(principal) || !c.knowsAllAdministrators()
 		switch {
-		case user.IsApplication && slices.Contains(c.cluster.SuperUsers, principal):
-			c.Problems.Add(user.Line, "%s is a super user, whom no ACL limits; give the application another name", user.Name)
+		case user.isDescribed() && slices.Contains(c.cluster.SuperUsers, principal):
+			c.Problems.Add(user.Line, "%s is a super user, whom no ACL limits; choose another name", user.Name)
 		case hasNewPassword && c.options.KeepPasswords:
 			c.warn("User %s keeps its password, which is not the one in %s.", user.Name, user.PasswordFile+user.PasswordEnv)
 		case hasNewPassword && mayBeAdministrator:
@@ -55,9 +55,14 @@ func (c *comparison) compareUsers() {
 	}
 }
 
+// listsUsers reports whether the file has one of the sections that together list all users.
+func (c *comparison) listsUsers() bool {
+	return c.hasSection("applications") || c.hasSection("people") || c.hasSection("users")
+}
+
 // omittedUsers returns the users that only the cluster has, other than the known administrators.
 func (c *comparison) omittedUsers() []string {
-	if !c.hasSection("applications") && !c.hasSection("users") {
+	if !c.listsUsers() {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(c.cluster.Users), func(name string) bool {
@@ -119,7 +124,7 @@ func (c *comparison) compareACLs() {
 		c.add(aclChange(Create, group, missing[group[0]]))
 	}
 
-	// Without the section acls, the file speaks only for its applications and for the users that it deletes.
+	// Without the section acls, the file speaks only for its applications and people, and for the users that it deletes.
 	lines := map[string]int{}
 	if c.knowsAllAdministrators() {
 		for _, name := range c.omittedUsers() {
@@ -127,7 +132,7 @@ func (c *comparison) compareACLs() {
 		}
 	}
 	for _, user := range c.file.Users {
-		if user.IsApplication {
+		if user.isDescribed() {
 			lines[principalOf(user.Name)] = user.Line
 		}
 	}
@@ -135,15 +140,21 @@ func (c *comparison) compareACLs() {
 		line, isDescribed := lines[group[0].Principal]
 		// Only the section acls can express a denial. Deleting one would give a remaining application more access.
 		limitsApplication := group[0].Deny && line > 0
-		switch {
-		case !c.hasSection("acls") && (!isDescribed || limitsApplication):
-		case c.isAdministrator(group[0].Principal):
-			// It is never deleted, but a check for drift must see that someone has become an administrator.
+		isSpokenFor := c.hasSection("acls") || (isDescribed && !limitsApplication)
+		// A check for drift must see who has access, even if the file gives no right to take that access away.
+		allowsSomebody := !group[0].Deny && c.listsUsers()
+		keep := func(reason string) {
 			kept := aclChange(Delete, group, line)
-			kept.Detail += " (of an administrator, so only `stele acl remove` deletes it)"
+			kept.Detail += " (" + reason + ", so only `stele acl remove` deletes it)"
 			c.Kept = append(c.Kept, kept)
-		default:
+		}
+		switch {
+		case c.isAdministrator(group[0].Principal) && (isSpokenFor || allowsSomebody):
+			keep("of an administrator")
+		case isSpokenFor:
 			c.add(aclChange(Delete, group, line))
+		case allowsSomebody:
+			keep("the file has no section acls")
 		}
 	}
 }

@@ -277,3 +277,15 @@ func TestAnExpectationThatCouldHaveNoEffectIsRejected(t *testing.T) {
 		}
 	}
 }
+
+func TestAccessOutsideTheFileIsReportedEvenIfItCannotBeDeleted(t *testing.T) {
+	cluster := exampleCluster()
+	cluster.ACLs = append(cluster.ACLs, allowing(wildcard, security.Topic, "orders", security.Read),
+		allowing("CN=partner", security.Topic, "orders", security.Write))
+	plan := Compare(mustParse(t, "applications: {old: {reads: [orders]}}"), cluster, Options{Prune: true})
+	for _, want := range []string{"User:ops: allow alter on the cluster", "User:*: allow read on topic orders", "User:CN=partner"} {
+		if kept := fmt.Sprint(plan.Kept); !strings.Contains(kept, want) {
+			t.Errorf("the plan keeps %s, want it to list %q", kept, want)
+		}
+	}
+}

@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// Export returns a file that describes a cluster. The sections users and acls have only what no application's entry
-// implies. The file has no passwords, no super users, and no topics of Stele's own commands.
+// Export returns a file that describes a cluster. The sections users and acls have only what no entry of an application
+// or a person implies. The file has no passwords, no super users, and no topics of Stele's own commands.
 func Export(cluster *Cluster) ([]byte, error) {
 	root := mapping(0)
 	topics := put(root, "topics", mapping(0))
@@ -37,9 +37,17 @@ func Export(cluster *Cluster) ([]byte, error) {
 			isImplied[a] = true
 		}
 	}
+	people, roleOf := put(root, "people", mapping(0)), cluster.people()
+	for _, name := range sortedKeys(roleOf) {
+		put(put(people, name, mapping(yaml.FlowStyle)), "role", scalar(string(roleOf[name])))
+		for _, a := range roleOf[name].acls(name) {
+			isImplied[a] = true
+		}
+	}
 	users := put(root, "users", mapping(0))
 	for _, name := range cluster.Users {
-		if !slices.Contains(cluster.SuperUsers, principalOf(name)) && cluster.Applications.Named(name) == nil {
+		hasEntry := cluster.Applications.Named(name) != nil || roleOf[name] != ""
+		if !slices.Contains(cluster.SuperUsers, principalOf(name)) && !hasEntry {
 			put(users, name, mapping(0))
 		}
 	}

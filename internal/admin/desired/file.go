@@ -17,7 +17,7 @@ import (
 // File is a valid file. Every Line in it counts from 1.
 type File struct {
 	Topics []Topic
-	// Users has the entries of the sections applications and users.
+	// Users has the entries of the sections applications, people and users.
 	Users []User
 	// ACLs has the ACLs of the section acls and those that the applications need, each with its line.
 	ACLs     map[ACL]int
@@ -46,7 +46,12 @@ type User struct {
 	// IsApplication means that the file describes all access of the user, in Application.
 	IsApplication bool
 	Application   extension.Application
+	// Role is set for a person, and then describes all access of the user.
+	Role Role
 }
+
+// isDescribed reports whether the user's entry says all that the user may do.
+func (u User) isDescribed() bool { return u.IsApplication || u.Role != "" }
 
 // Quota has the client quotas of one entity (KIP-546).
 type Quota struct {

@@ -19,7 +19,7 @@ import (
 // Parse reads a file. Its error is a Problems with all that can be found wrong without a cluster.
 func Parse(text []byte) (*File, error) {
 	p := parser{file: &File{ACLs: map[ACL]int{}, Sections: map[string]int{}}}
-	sections := p.fields(p.document(text), "the file", "topics", "applications", "users", "acls", "quotas", "settings")
+	sections := p.fields(p.document(text), "the file", "topics", "applications", "people", "users", "acls", "quotas", "settings")
 	for name, node := range sections {
 		p.file.Sections[name] = node.Line
 	}
@@ -28,6 +28,9 @@ func Parse(text []byte) (*File, error) {
 	}
 	for _, e := range p.entries(sections["applications"], "applications") {
 		p.application(e)
+	}
+	for _, e := range p.entries(sections["people"], "people") {
+		p.person(e)
 	}
 	for _, e := range p.entries(sections["users"], "users") {
 		p.addUser(User{Name: e.key, Line: e.line}, p.fields(e.value, "user "+e.key, "passwordFile", "passwordEnv"))
@@ -113,7 +116,7 @@ func (p *parser) addUser(user User, fields map[string]*yaml.Node) {
 	case user.PasswordFile != "" && user.PasswordEnv != "":
 		p.problems.Add(user.Line, "%s has both passwordFile and passwordEnv; keep one", user.Name)
 	case slices.ContainsFunc(p.file.Users, func(other User) bool { return other.Name == user.Name }):
-		p.problems.Add(user.Line, "%s is an application, and so is a user already; remove it from users", user.Name)
+		p.problems.Add(user.Line, "%s is an application or a person, and so is a user already; list the name only once", user.Name)
 	}
 	p.file.Users = append(p.file.Users, user)
 }

@@ -42,13 +42,14 @@ type applyCommand struct {
 
 	file           *desired.File
 	givenPasswords map[string]string // by user, from passwordFile and passwordEnv
+	revoked        map[string]bool   // the deleted users whose stored password must be replaced, as of the last plan
 	// previewed has the deletions that the user was asked about. It is nil unless there was a preview.
 	previewed map[string]bool
 	made      []desired.Change // by all attempts
 	warnings  []string         // of the attempt that has succeeded
 }
 
-const applyHelp = `Make the cluster match a YAML file of topics, applications, users, ACLs, quotas and settings:
+const applyHelp = `Make the cluster match a YAML file of topics, applications, people, users, ACLs, quotas and settings:
 
   topics:
     orders: {partitions: 6, settings: {retention.ms: 604800000}}
@@ -235,6 +236,10 @@ func (c *applyCommand) withReachableServers(ctx context.Context, work func(conte
 
 // plan reads the cluster, and compares it with the file.
 func (c *applyCommand) plan(ctx context.Context, client *kgo.Client) (plan desired.Plan, users logins, err error) {
+	issued, err := c.readIssuedLogins()
+	if err != nil {
+		return plan, users, final(err)
+	}
 	cluster, err := apply.Read(ctx, client)
 	if err != nil {
 		return plan, users, err
@@ -243,10 +248,12 @@ func (c *applyCommand) plan(ctx context.Context, client *kgo.Client) (plan desir
 	if err != nil {
 		return plan, users, err
 	}
+	c.checkIssuedLogins(&users, issued, cluster)
 	plan = desired.Compare(c.file, cluster, desired.Options{
 		Prune: c.prune, DeleteRecords: c.deleteRecords, ChangedPasswords: users.changed, UnneededUsers: users.unneeded,
 		KeepPasswords: c.keepsPasswords,
 	})
+	c.explainNewPasswords(plan.Changes)
 	plan.Problems = append(plan.Problems, users.problems...)
 	plan.Warnings = append(plan.Warnings, users.warnings...)
 	return plan, users, nil

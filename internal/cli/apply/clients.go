@@ -64,8 +64,11 @@ func (c *applyCommand) writeClientFiles(users logins) (directories []string, err
 		if err != nil {
 			return nil, err
 		}
-		for name, text := range listener.clientFiles(user, password, dir) {
-			if err := properties.WritePrivate(filepath.Join(dir, name), text); err != nil {
+		files := listener.clientFiles(user, password, dir)
+		files[clusterIDFile] = users.clusterID + "\n"
+		// In this order, no client file is ever without its clusterIDFile.
+		for _, name := range slices.Sorted(maps.Keys(files)) {
+			if err := properties.WritePrivate(filepath.Join(dir, name), files[name]); err != nil {
 				return nil, fmt.Errorf("write the client files of %s: %w", user.Name, err)
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/sasl"
@@ -76,6 +77,7 @@ func (c *applyCommand) scramMechanisms() []kadm.ScramMechanism {
 
 // logins is what is known about the passwords of the file's users.
 type logins struct {
+	clusterID string
 	// working has the password of each user who gets client files. It is "" if the cluster needs no login.
 	working           map[string]string
 	changed, unneeded []string // see desired.Options
@@ -85,7 +87,7 @@ type logins struct {
 
 // checkLogins logs in as each existing user whose password is at hand. Brokers reveal nothing else about a password.
 func (c *applyCommand) checkLogins(ctx context.Context, cluster *desired.Cluster) (logins, error) {
-	result := logins{working: map[string]string{}}
+	result := logins{clusterID: cluster.ID, working: map[string]string{}}
 	if c.scramMechanism() == "" {
 		c.assumeLogins(&result, cluster)
 		return result, nil
@@ -163,7 +165,7 @@ func (c *applyCommand) assumeLogins(result *logins, cluster *desired.Cluster) {
 	for _, user := range c.file.Users {
 		_, isGiven := c.givenPasswords[user.Name]
 		needsPassword := !isGiven && !slices.Contains(cluster.Users, user.Name)
-		if isOpen && user.IsApplication {
+		if isOpen && (user.IsApplication || user.Role != "") {
 			// This lets the file of a production cluster set up a development node.
 			result.working[user.Name] = ""
 			if needsPassword {
@@ -190,7 +192,8 @@ func (c *applyCommand) storedPassword(user string) (string, error) {
 		return "", nil
 	}
 	content, err := os.ReadFile(c.passwordPath(user))
-	if errors.Is(err, fs.ErrNotExist) {
+	// checkClientsDir reports a path that is no directory.
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return "", nil
 	}
 	return strings.TrimSpace(string(content)), err
@@ -200,6 +203,9 @@ func (c *applyCommand) storedPassword(user string) (string, error) {
 func (c *applyCommand) passwordToSet(user string) (string, error) {
 	if password, isGiven := c.givenPasswords[user]; isGiven {
 		return password, nil
+	}
+	if err := c.forgetRevokedPassword(user); err != nil {
+		return "", final(fmt.Errorf("remove the old password of %s: %w", user, err))
 	}
 	if err := createUnlessExists(c.passwordPath(user), rand.Text()+"\n"); err != nil {
 		return "", final(fmt.Errorf("store the password of %s: %w", user, err))

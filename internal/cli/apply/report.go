@@ -115,7 +115,7 @@ func (c *applyCommand) showReport(verdict string, report applyReport) error {
 	c.PrintFirstLines(c.problemLines(report.Problems))
 	topicscmd.PrintLosses(c.Env, report.Losses)
 	if len(report.Kept) > 0 {
-		c.PrintLine("\nKept, although the file omits them. --prune deletes them; a topic also needs --delete-records:")
+		c.PrintLine("\nKept, although the file omits them. --prune deletes them, unless noted; a topic also needs --delete-records:")
 		c.printChanges(report.Kept, false)
 	}
 	if n := len(report.ClientDirectories); n > 0 {

@@ -10,6 +10,10 @@ topics:
     settings:
       retention.ms: 604800000 # records are deleted after seven days
 
+# Each person gets a login of their own in clients/NAME, for the console and the commands. A role is viewer, operator or admin.
+people:
+  # ann: {role: operator}
+
 # Each application gets a user, the permissions for its topics, and ready client files in clients/NAME.
 applications:
   shop:

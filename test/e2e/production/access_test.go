@@ -3,8 +3,10 @@
 package production
 
 import (
+	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stelelog/stele/test/harness/production"
 )
@@ -14,6 +16,7 @@ func TestGuidesForAccessMonitoringAndSettings(t *testing.T) {
 		addAnApplication(c) // first, because the other guides cause drift
 		openTheConsole(c)
 		lookBack(c)
+		addAndRemoveAPerson(c)
 		watchAndChangeSettings(c)
 		denyAndLimitTheApplication(c) // last, because doctor reports its denied requests for a while
 		c.ExpectDrift("delete quota", "delete topic dlq.jobs", "delete topic clicks", "delete cluster setting")
@@ -34,6 +37,20 @@ func addAnApplication(c *production.Cluster) {
 	c.Sh("cd production\n"+c.Commands("apply.md", "Export a cluster, and find drift"), "matches")
 }
 
+func addAndRemoveAPerson(c *production.Cluster) {
+	const asAnn = " --command-config production/clients/ann/java.properties"
+	c.Sh("cp production/cluster.yaml without-ann.yaml && echo 'people: {ann: {role: viewer}}' >>production/cluster.yaml")
+	c.Follow("people.md", "Somebody joins")
+	c.Sh("stele status"+asAnn+" && stele cluster describe"+asAnn, "every replica is in sync")
+	c.Sh("cp production/clients/ann/java.properties leaked.properties")
+	c.Follow("people.md", "A password has leaked")
+	c.MustFail("stele topic list --command-config leaked.properties", "password")
+	c.Sh("stele topic list" + asAnn)
+	c.Sh("cp without-ann.yaml production/cluster.yaml")
+	c.Follow("people.md", "Somebody leaves, or gets a lower role")
+	c.MustFail("stele topic list"+asAnn, "password")
+}
+
 func denyAndLimitTheApplication(c *production.Cluster) {
 	c.MustFail("echo forged | stele produce ledger"+asBilling, "stele acl explain")
 
@@ -44,6 +61,10 @@ sed -i 's/billing: {/&passwordEnv: BILLING_PASSWORD, /' production/cluster.yaml`
 	c.MustFail("echo late | stele produce invoices --command-config old.properties", "password")
 
 	c.Suite.During("the change of the quotas", func() { c.Follow("quotas.md", "Limit clients with quotas") })
+
+	// The denial of a declared application is reported, even if it was a single request.
+	message := c.ExpectMessage(east, "access-denied", time.Now().Add(promisedTime))
+	c.Sh(regexp.MustCompile(`stele doctor acknowledge access-denied\.\w+`).FindString(message))
 }
 
 func watchAndChangeSettings(c *production.Cluster) {

@@ -1,0 +1,106 @@
+package apply
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/admin/desired"
+)
+
+// A password that has been written to client files is never set again (P22). In the same cluster, the user is missing because
+// somebody has deleted it, probably after a leak. In another cluster, the password of staging would open production.
+
+// clusterIDFile is in the directory of a user. It names the cluster in which the user's password has last worked.
+const clusterIDFile = "cluster.id"
+
+// filesAfterLogin are written only once the password has worked. People move some of them to their applications.
+var filesAfterLogin = []string{clusterIDFile, javaClientFile, librdkafkaClientFile}
+
+// issuedLogin is a password that an earlier run has written to client files.
+type issuedLogin struct {
+	password  string
+	clusterID string // "" if release 0.1.0 has written the files
+}
+
+// readIssuedLogins returns the logins in the client files, by user. Call it before reading the cluster. Otherwise a user whom
+// a concurrent run creates in between would seem to have been deleted.
+func (c *applyCommand) readIssuedLogins() (map[string]issuedLogin, error) {
+	issued := map[string]issuedLogin{}
+	for _, user := range c.file.Users {
+		password, err := c.storedPassword(user.Name)
+		if err != nil {
+			return nil, err
+		}
+		// A run that was interrupted has stored the password, but has given it to nobody.
+		wasWritten := slices.ContainsFunc(filesAfterLogin, func(name string) bool {
+			_, err := os.Stat(filepath.Join(c.clientDir(user.Name), name))
+			return err == nil
+		})
+		if password == "" || !wasWritten {
+			continue
+		}
+		clusterID, err := os.ReadFile(filepath.Join(c.clientDir(user.Name), clusterIDFile))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		issued[user.Name] = issuedLogin{password, strings.TrimSpace(string(clusterID))}
+	}
+	return issued, nil
+}
+
+// checkIssuedLogins finds the users who need a new password, and adds a problem for each user whose password would be used
+// again, or whose client files would be replaced with those of another cluster.
+func (c *applyCommand) checkIssuedLogins(result *logins, issued map[string]issuedLogin, cluster *desired.Cluster) {
+	c.revoked = map[string]bool{}
+	for _, user := range c.file.Users {
+		login, wasIssued := issued[user.Name]
+		// A user who exists keeps its password. If the password works, the cluster is the same, or its standby or restore.
+		if !wasIssued || slices.Contains(cluster.Users, user.Name) {
+			continue
+		}
+		given, isGiven := c.givenPasswords[user.Name]
+		switch {
+		case login.clusterID != cluster.ID:
+			result.problems.Add(user.Line, "the client files of %s belong to cluster %s, and this is cluster %s; give each cluster "+
+				"its own directory with --clients, or delete %s to get a new password", user.Name,
+				cmp.Or(login.clusterID, "(unknown)"), cluster.ID, c.clientDir(user.Name))
+		case !isGiven && len(cluster.Topics) == 0:
+			// A cluster that awaits its restore, or that rehearses one, has the ID of the cluster that the applications use.
+			result.problems.Add(user.Line, "the cluster is empty, and a new password would lock out the running instances of %s; "+
+				"restore the backup first, or delete %s to get a new password", user.Name, c.clientDir(user.Name))
+		case !isGiven:
+			c.revoked[user.Name] = true
+		case given == login.password:
+			result.problems.Add(user.Line, "user %s was deleted, and its old password must not work again; put a new password "+
+				"into %s", user.Name, user.PasswordFile+user.PasswordEnv)
+		}
+	}
+}
+
+// explainNewPasswords tells, in the creation of each user who was deleted, that the user's old client files stay useless.
+func (c *applyCommand) explainNewPasswords(changes []desired.Change) {
+	for i, change := range changes {
+		if change.Kind == desired.OfUser && c.revoked[change.Name] {
+			changes[i].Detail = "it was deleted, so it gets a new password; hand out the new client files"
+		}
+	}
+}
+
+// forgetRevokedPassword moves the stored password of a user who was deleted to password.old, in case that the user is missing
+// for another reason. A run that is interrupted afterwards continues as for a new user.
+func (c *applyCommand) forgetRevokedPassword(user string) error {
+	if !c.revoked[user] {
+		return nil
+	}
+	errs := []error{os.Rename(c.passwordPath(user), c.passwordPath(user)+".old")}
+	for _, name := range filesAfterLogin {
+		errs = append(errs, os.Remove(filepath.Join(c.clientDir(user), name)))
+	}
+	delete(c.revoked, user)
+	return errors.Join(slices.DeleteFunc(errs, func(err error) bool { return errors.Is(err, fs.ErrNotExist) })...)
+}
