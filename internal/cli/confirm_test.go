@@ -26,8 +26,8 @@ var destructiveCommands = []string{
 // harmlessNames are the last words of the commands that only read, add something, or change what can be changed back.
 var harmlessNames = strings.Fields(`acknowledge add adopt archive-metadata bash bundle cancel check compat consume create
 	describe dev disable disconnect dump enable events execute explain find find-hanging fish format get history info list
-	demote log-dirs maintenance pause plan powershell prepare converge produce producers ready renew report resume serve set
-	show status temp test undelete undo update use verify zsh`)
+	demote log-dirs maintenance pause plan powershell prepare converge produce producers ready renew report restart resume serve
+	set show status temp test undelete undo update use verify zsh`)
 
 func TestEveryDestructiveCommandPreviewsAndConfirmsInTheSameWay(t *testing.T) {
 	t.Parallel()

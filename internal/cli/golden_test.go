@@ -36,6 +36,7 @@ var withoutGoldenFile = map[string]string{
 	"cluster serve-alone": "prints one sentence, and needs a cluster without a majority; test/e2e/isolation has one",
 	"compat":              "prints what Kafka's scripts print",
 	"completion":          "prints shell scripts",
+	"init restart":        "needs machines with ssh; test/e2e/production runs it",
 	"ready":               "prints one word",
 	"pod prepare":         "prints only progress; test/e2e/kubernetes runs it",
 	"pod converge":        "prints only progress; test/e2e/kubernetes runs it",

@@ -55,6 +55,15 @@ func openDirectory(dir, caKey string) (*directory, error) {
 	return d, err
 }
 
+// Describe returns the ID of the cluster of a directory, and its nodes in the order of their IDs.
+func Describe(dir string) (clusterID string, nodes []Node, err error) {
+	d, err := openDirectory(dir, "")
+	if err != nil {
+		return "", nil, err
+	}
+	return valuesOf(d.firstSettings)["cluster.id"], d.nodes, nil
+}
+
 // hasOneVoter goes by the settings and not by the directories, some of which the user may have moved to their machines.
 func (d *directory) hasOneVoter() bool {
 	return len(config.SplitList(valuesOf(d.firstSettings)["controller.quorum.voters"])) == 1

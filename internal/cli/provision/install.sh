@@ -39,6 +39,25 @@ put() {
 	mv "$2.new" "$2"
 }
 
+# hosts FILE... prints the hosts in the advertised listeners and the voters of some settings, one on each line.
+hosts() {
+	sed -n 's/^advertised.listeners *= *//p; s/^controller.quorum.voters *= *//p' "$@" | tr -d '\r[]' | tr ',' '\n' |
+		sed 's,^.*://,,; s/^.*@//; s/:[0-9]*$//'
+}
+
+# check_host HOST fails for the machine of another node. The node would start there, but nobody could reach it at its address.
+# A name that no node has is accepted, because ssh and the machine itself can know the machine by any name.
+check_host() {
+	host=$(echo "$1" | tr '[:upper:]' '[:lower:]')
+	own=$(grep '^advertised.listeners' server.properties | hosts)
+	if echo "$own" | grep -qxF "$host"; then return; fi
+	# The other nodes' directories are missing if this one was copied.
+	if hosts server.properties ../node-*/server.properties 2>/dev/null | grep -qxF "$host"; then
+		fail "$1 is the machine of another node, and node $(value node.id server.properties) belongs on" \
+			"$(echo "$own" | head -n 1). Nothing was changed."
+	fi
+}
+
 install_over_ssh() {
 	# Two connections, because sudo may need the standard input of the second to ask for a password.
 	copy=$(tar -cf - install.sh server.properties node.pem ca.pem |
@@ -129,9 +148,13 @@ esac
 cd "$(dirname "$0")"
 grep -q 'BEGIN CERTIFICATE-' node.pem ||
 	fail "$PWD/node.pem has no certificate: have your CA sign node.csr, and append the certificate to node.pem"
-if [ $# = 1 ]; then install_over_ssh "$1"; fi
+if [ $# = 1 ]; then
+	check_host "${1#*@}"
+	install_over_ssh "$1"
+fi
 
 machine=$(uname -n)
+check_host "$machine"
 systemctl cat stele >/dev/null 2>&1 ||
 	fail "$machine has no service stele: install the deb or rpm package there. Without systemd, copy the node's directory" \
 		"to the machine, and run: stele serve --config server.properties"

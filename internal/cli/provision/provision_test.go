@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -214,5 +215,22 @@ func TestABackupDirectoryGetsAWarningThatItMustBeShared(t *testing.T) {
 	check(t, err)
 	if got := strings.Join(result.Warnings, "; "); !strings.Contains(got, "/backup must exist") {
 		t.Errorf("got the warnings %q, want one about the directory", got)
+	}
+}
+
+func TestInstallScriptRejectsTheMachineOfAnotherNode(t *testing.T) {
+	dir := create(t, Options{Placement: on("node1", "node2", "node3", "10.0.0.4")})
+	// This ssh only shows that the script has accepted the host.
+	tools := t.TempDir()
+	check(t, os.WriteFile(filepath.Join(tools, "ssh"), []byte("#!/bin/sh\necho connecting >&2\nexit 1\n"), 0o755))
+	for host, want := range map[string]string{
+		"node2": "connecting", "ann@node2": "connecting", "an-alias": "connecting",
+		"node3": "node 2 belongs on node2", "ann@Node1": "node 2 belongs on node2", "10.0.0.4": "node 2 belongs on node2",
+	} {
+		script := exec.CommandContext(t.Context(), "sh", filepath.Join(dir, "node-2", InstallFile), host)
+		script.Env = append(os.Environ(), "PATH="+tools+":"+os.Getenv("PATH"))
+		if out, _ := script.CombinedOutput(); !strings.Contains(string(out), want) {
+			t.Errorf("install.sh %s has printed %q, want %q", host, out, want)
+		}
 	}
 }

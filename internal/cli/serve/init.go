@@ -32,7 +32,7 @@ The cluster encrypts all connections, requires a password for Kafka's protocol a
 denies what no ACL allows. With three or more nodes, it stores each record three times, and
 acknowledges a write only after at least two nodes have synced it to disk.
 
-The command contacts no machine, and never overwrites a key. Keep the directory secret, and keep a
+The command itself contacts no machine, and never overwrites a key. Keep the directory secret, and keep a
 copy: it also adds nodes, renews certificates, and starts the empty cluster for a restore.
 
 A node uses port 9092 for clients, 9093 for the controller, 9094 for a public name, and 9644 for the
@@ -55,7 +55,7 @@ console. HOST:PORT moves all four by the same amount.`,
 	flags.StringVar(&o.CACertificate, "ca-cert", "",
 		"PEM file with your own CA and its issuers; without --ca-key, the nodes get signing requests")
 	flags.StringArrayVarP(&o.Set, "set", "s", nil, "setting name=value of every node; may be repeated")
-	cmd.AddCommand(newInitAdd(e, &dir, &o.CAKey), newInitRenew(e, &dir, &o.CAKey))
+	cmd.AddCommand(newInitAdd(e, &dir, &o.CAKey), newInitRenew(e, &dir, &o.CAKey), newInitRestart(e, &dir))
 	return cmd
 }
 

@@ -88,7 +88,7 @@ func checkSurvives(h *hosts, r *records, n int) {
 
 func rollingRestart(t *testing.T) {
 	h, r := exampleCluster(t)
-	r.writeDuring("orders", func() { h.follow("rolling-restart.md", "") })
+	r.writeDuring("orders", func() { h.follow("rolling-restart.md", "Restart each node") })
 	r.verify()
 	checkGroup(h, r)
 	h.sh("stele broker maintenance 2 --wait 1m && ssh node2 sudo systemctl stop stele")

@@ -68,11 +68,33 @@ func TestRestartUpgradeAndRenewal(t *testing.T) {
 			for _, host := range east.Hosts {
 				c.InstallBinary(host, "")
 			}
-			c.Follow("rolling-restart.md", "Restart each node")
+			if out := c.Sh(c.Commands("rolling-restart.md", "Restart with one command")); strings.Count(out, "-dev (") != 3 {
+				c.Errorf("the restart has printed:\n%s\nwant the new version for all three nodes", out)
+			}
 		})
 		c.Suite.During("the upgrade of the features", func() {
 			c.Sh("stele cluster features upgrade --yes transaction.version=2 share.version=2")
 		})
+	})
+}
+
+func TestAnUpgradeStopsAtABrokenNodeAndContinuesWithIt(t *testing.T) {
+	run(t, production.Options{}, func(c *production.Cluster) {
+		// This dpkg runs the package as a script, which makes node 2 exit at its start until it is repaired.
+		c.WriteFile("dpkg", "#!/bin/sh\nexec sh \"$3\"\n")
+		c.WriteFile("next.deb", `echo "installed on $(uname -n)"
+if [ "$(uname -n)" = node2 ] && mkdir /run/broken-once; then echo STELE_APPLY=/missing >>/etc/stele/environment; fi
+`)
+		for _, host := range east.Hosts {
+			c.Sh("ssh " + host + " 'cat >/run/bin/dpkg && chmod +x /run/bin/dpkg' <dpkg")
+		}
+		const upgrade = "stele init restart --dir production --package next.deb"
+		c.Suite.During("an upgrade that fails", func() {
+			c.MustFail(upgrade, "node 2 on node2: the restart has failed")
+			c.Sh("ssh node2 sed -i /STELE_APPLY/d /etc/stele/environment")
+			c.Sh(upgrade+" 2>&1", "node 1 is skipped", "installed on node2", "installed on node3", "The rolling restart is complete")
+		})
+		c.Sh("test ! -e production/restart-progress.json")
 	})
 }
 
