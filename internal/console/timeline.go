@@ -223,6 +223,26 @@ func fitting(width int, texts ...string) string {
 	return ""
 }
 
+// recordsIn counts the offsets in [from, to) that are not in a gap which the partition's events show.
+func (t *timeline) recordsIn(from, to int64) int64 {
+	var gaps []events.GapInfo
+	for _, e := range t.facts.Events {
+		if e.Kind == events.Gap {
+			gaps = append(gaps, events.Decode[events.GapInfo](e))
+		}
+	}
+	slices.SortFunc(gaps, func(a, b events.GapInfo) int { return cmp.Compare(a.From, b.From) })
+	count := to - from
+	for _, gap := range gaps {
+		start, end := max(from, gap.From), min(to, gap.To)
+		if start < end {
+			count -= end - start
+			from = end // a gap that was not replicated overlaps the one that has replaced it
+		}
+	}
+	return count
+}
+
 func recordCount(n int64) string {
 	if n == 1 {
 		return "1 record"
@@ -238,7 +258,7 @@ func (t *timeline) drawEpochs(epochs []topics.LeaderEpoch) {
 		}
 		b.Width = t.x(e.EndOffset) - b.X - 1
 		b.Center = b.X + b.Width/2
-		name, short, count := fmt.Sprint("Epoch ", e.Epoch), fmt.Sprint(e.Epoch), recordCount(e.EndOffset-e.StartOffset)
+		name, short, count := fmt.Sprint("Epoch ", e.Epoch), fmt.Sprint(e.Epoch), recordCount(t.recordsIn(e.StartOffset, e.EndOffset))
 		if e.Epoch < 0 {
 			name, short = "Older epochs", "…"
 		}
@@ -378,13 +398,13 @@ func (t *timeline) groupLanes() (lanes []lane) {
 		case t.diverged(c):
 			l.State, l.Tone = "read truncated records", "critical"
 		case c.Offset < f.LogStart:
-			l.State, l.Tone, l.Goal = "missed "+number(f.LogStart-c.Offset), "critical", t.x(f.HighWatermark)
+			l.State, l.Tone, l.Goal = "missed "+number(t.recordsIn(c.Offset, f.LogStart)), "critical", t.x(f.HighWatermark)
 		case c.Offset > f.HighWatermark && f.Mirror != nil && f.Mirror.Promotion == nil:
 			l.State = "ahead of the mirror"
 		case c.Offset > f.HighWatermark:
 			l.State, l.Tone = "beyond the log end", "critical"
 		case c.Offset < f.HighWatermark:
-			l.State, l.Tone, l.Goal = "lag "+number(f.HighWatermark-c.Offset), "warning", t.x(f.HighWatermark)
+			l.State, l.Tone, l.Goal = "lag "+number(t.recordsIn(c.Offset, f.HighWatermark)), "warning", t.x(f.HighWatermark)
 		default:
 			l.State, l.Tone = "caught up", "good"
 		}

@@ -237,8 +237,11 @@ func loseRecords(c *cluster, b *tab) {
 	_, err := c.adm.DeleteRecords(c.t.Context(), deleted)
 	must(c.t, err)
 	c.commit("analytics", 3900, -1)
-	c.commit("shipping", 8600, -1)
-	b.open("/topics/orders/p/0", "broker 2 truncated 840 records", "unclean", "lag 4,700", "caught up")
+	ends, err := c.adm.ListEndOffsets(c.t.Context(), "orders")
+	must(c.t, err)
+	c.commit("shipping", ends["orders"][0].Offset, -1)
+	// The gap of the unclean election counts neither as lag nor as records.
+	b.open("/topics/orders/p/0", "broker 2 truncated 840 records", "unclean", "lag 4,700", "2,600 records", "caught up")
 	b.screenshot("partition")
 }
 
