@@ -80,8 +80,9 @@ func (c *laggingPair) elect() {
 }
 
 func TestConsumerResumesAtTheEndOfAnUncleanlyElectedLeader(t *testing.T) {
-	// When a replica whose log ends at 90 is elected, a consumer at 120 emits one event and resumes at 90 in the new
-	// epoch. A member that restarts from a commit at 120 also detects the truncation, unless the commit has no epoch.
+	// When a replica whose log ends at 90 is elected, a consumer at 120 emits one event and resumes at 90, from where
+	// a gap leads to the first new record. A member that restarts from a commit at 120 also detects the truncation, unless the
+	// commit has no epoch. Such a member still gets the first new record, because 120 is in the gap.
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("kills nodes")
@@ -156,6 +157,7 @@ func TestConsumerResumesAtTheEndOfAnUncleanlyElectedLeader(t *testing.T) {
 	}()
 	c.elect()
 	var old int32
+	var firstNew int64
 	produced(t, c.client, c.topic, 1, 1000, 60)
 	select {
 	case record := <-polling:
@@ -167,7 +169,8 @@ func TestConsumerResumesAtTheEndOfAnUncleanlyElectedLeader(t *testing.T) {
 		}
 		events = nil
 		mu.Unlock()
-		if e, _ := record.LeaderEpoch.Get(); record.Offset != 90 || e <= old || string(record.Value) != "1000" {
+		firstNew = record.Offset
+		if e, _ := record.LeaderEpoch.Get(); record.Offset <= 120 || e <= old || string(record.Value) != "1000" {
 			t.Errorf("the next record is %d of epoch %v: %s", record.Offset, record.LeaderEpoch, record.Value)
 		}
 	case <-ctx.Done():
@@ -177,8 +180,8 @@ func TestConsumerResumesAtTheEndOfAnUncleanlyElectedLeader(t *testing.T) {
 	if err := back.Assign(tp); err != nil {
 		t.Fatal(err)
 	}
-	if first, _ := to(back, 150); first.Offset != 90 {
-		t.Errorf("a member that came back went on at %d", first.Offset)
+	if first, _ := to(back, 150); first.Offset != firstNew {
+		t.Errorf("a member that came back went on at %d, want %d", first.Offset, firstNew)
 	}
 	mu.Lock()
 	if len(events) != 1 || events[0].Cause != CauseTruncated {
@@ -190,8 +193,8 @@ func TestConsumerResumesAtTheEndOfAnUncleanlyElectedLeader(t *testing.T) {
 	if err := back.Assign(tp); err != nil {
 		t.Fatal(err)
 	}
-	if first, _ := to(back, 150); first.Offset != 120 {
-		t.Errorf("a member that came back to an offset alone went on at %d", first.Offset)
+	if first, _ := to(back, 150); first.Offset != firstNew {
+		t.Errorf("a member that came back to an offset alone went on at %d, want %d", first.Offset, firstNew)
 	}
 	mu.Lock()
 	defer mu.Unlock()

@@ -219,22 +219,23 @@ func (c *cluster) endOffsets() map[int32]int64 {
 // readMirroredTopic returns the records below the present end offsets.
 func (c *cluster) readMirroredTopic() map[recordPlace]string {
 	c.t.Helper()
-	ends, total := c.endOffsets(), 0
-	for _, end := range ends {
-		total += int(end)
-	}
+	unread := c.endOffsets()
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
 	client, records := c.front.client(kgo.ConsumeTopics(mirroredTopic)), map[recordPlace]string{}
 	defer client.Close()
-	for len(records) < total {
+	for len(unread) > 0 {
 		fetches := client.PollFetches(ctx)
 		if err := fetches.Err(); err != nil {
-			c.t.Fatalf("after %d of %d records: %v", len(records), total, err)
+			c.t.Fatalf("after %d records, want the partitions to reach the ends %v: %v", len(records), unread, err)
 		}
 		for r := range fetches.RecordsAll() {
-			if r.Offset < ends[r.Partition] {
+			end, isUnread := unread[r.Partition]
+			if isUnread && r.Offset < end {
 				records[recordPlace{r.Partition, r.Offset}] = string(r.Value)
+			}
+			if r.Offset+1 >= end {
+				delete(unread, r.Partition)
 			}
 		}
 	}

@@ -153,13 +153,15 @@ func (c *cluster) checkRestored(before map[topicPartition]*seenLog, uploaded [ti
 	if err != nil {
 		t.Fatal(err)
 	}
+	var appended [tieredPartitions]int64 // after the gap of the restore
 	for p, end := range uploaded {
 		r, err := producer.ProduceSync(ctx, &kgo.Record{Topic: tieredTopic, Partition: int32(p),
 			Key: []byte("new")}).First()
-		if o, _ := committed.Lookup(tieredTopic, int32(p)); err != nil || r.Offset != end || o.At <= 10 || o.At > end {
+		if o, _ := committed.Lookup(tieredTopic, int32(p)); err != nil || r.Offset <= end || o.At <= 10 || o.At > end {
 			t.Fatalf("partition %d was uploaded up to %d; appended at %d (%v); committed %d", p, end, r.Offset, err,
 				o.At)
 		}
+		appended[p] = r.Offset
 	}
 	for _, group := range []string{"new", "behind", "current"} {
 		var next [tieredPartitions]int64
@@ -175,11 +177,14 @@ func (c *cluster) checkRestored(before map[topicPartition]*seenLog, uploaded [ti
 			}
 			for r := range fetches.RecordsAll() {
 				old, key := before[topicPartition{tieredTopic, r.Partition}], string(r.Key)
+				if next[r.Partition] == uploaded[r.Partition] {
+					next[r.Partition] = appended[r.Partition]
+				}
 				switch {
 				case r.Offset != next[r.Partition]:
 					t.Fatalf("group %s read offset %d of partition %d, want %d", group, r.Offset, r.Partition,
 						next[r.Partition])
-				case r.Offset == uploaded[r.Partition]:
+				case r.Offset == appended[r.Partition]:
 					left--
 				case key != old.keys[r.Offset] || r.LeaderEpoch != old.epochs[r.Offset] || !valueFits(key, r.Value):
 					t.Fatalf("offset %d of partition %d has %s in epoch %d, and had %s in epoch %d", r.Offset,

@@ -184,8 +184,11 @@ stele topic create orders --config remote.storage.enable=true --config local.ret
 	r := newRecords(h)
 	// A segment is deleted locally only after its upload.
 	awaitUpload := func() {
-		h.sh(fmt.Sprintf("cd %s/orders-0; until [ \"$(echo *.log)\" = %020d.log ]; do sleep 0.1; done", h.data(1),
-			len(r.acknowledged)))
+		var end int64
+		for at := range r.acknowledged {
+			end = max(end, at.offset+1)
+		}
+		h.sh(fmt.Sprintf("cd %s/orders-0; until [ \"$(echo *.log)\" = %020d.log ]; do sleep 0.1; done", h.data(1), end))
 	}
 	r.write("orders")
 	awaitUpload()

@@ -92,6 +92,13 @@ func (f *fixture) divergeAt5() (elect func()) {
 	}
 }
 
+// expectRecordsOfTheNewLeader expects the 8 records that the elect of divergeAt5 has written after the gap.
+func (f *fixture) expectRecordsOfTheNewLeader(c *stele.Consumer) {
+	f.t.Helper()
+	end := f.topics["t"][0].end()
+	f.expect(c, end-8, end)
+}
+
 func TestConsumerDetectsTruncationDuringOnePoll(t *testing.T) {
 	withFixture(t, 1, func(f *fixture) {
 		elect := f.divergeAt5()
@@ -110,7 +117,7 @@ func TestConsumerDetectsTruncationDuringOnePoll(t *testing.T) {
 			f.t.Fatalf("%v, want offset 5", err)
 		}
 		f.must(c.SeekToNearest(firstPartition))
-		f.expect(c, 5, 13)
+		f.expectRecordsOfTheNewLeader(c)
 	})
 }
 
@@ -499,7 +506,12 @@ func TestConsumerDetectsATruncationBelowOffsetsThatWereReset(t *testing.T) {
 		elect := f.divergeAt5()
 		f.resetOffsets("8")
 		elect()
-		f.expect(f.open(o), 5, 13)
+		var causes []stele.Cause
+		o.OnReset = func(ev stele.ResetEvent) { causes = append(causes, ev.Cause) }
+		f.expectRecordsOfTheNewLeader(f.open(o))
+		if !slices.Contains(causes, stele.CauseTruncated) {
+			f.t.Errorf("got the resets %v, want a truncation", causes)
+		}
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -19,6 +20,7 @@ import (
 
 	stele "github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -40,8 +42,9 @@ type fixture struct {
 // modelLog is the expected content of a partition. A recreated topic gets new ones.
 type modelLog struct {
 	created time.Time
-	records []*modelRecord // by offset
+	records []*modelRecord // in the order of their offsets; a single marker stands for a whole gap (P20)
 	start   int64
+	epoch   int32 // the leader epoch of the last write
 }
 
 type modelRecord struct {
@@ -55,18 +58,35 @@ type modelRecord struct {
 	superseded time.Time // when a later record with its key was written, after which compaction may remove it
 }
 
-// append adds n records at offset base, which shows whether the log was truncated. A gap before base holds the
-// duplicates of a retried marker.
+// end returns the offset after the last record.
+func (l *modelLog) end() int64 {
+	if len(l.records) == 0 {
+		return 0
+	}
+	return l.records[len(l.records)-1].offset + 1
+}
+
+func (l *modelLog) truncate(end int64) {
+	l.records = slices.DeleteFunc(l.records, func(r *modelRecord) bool { return r.offset >= end })
+}
+
+// append adds n records at offset base, which shows whether the log was truncated. The offsets before base that have no record
+// hold the duplicates of a retried marker, or are the gap of an unclean election.
 func (l *modelLog) append(base int64, n int) []*modelRecord {
-	l.records = l.records[:min(base, int64(len(l.records)))]
-	for offset := int64(len(l.records)); offset < base+int64(n); offset++ {
-		r := &modelRecord{log: l, offset: offset, marker: offset < base}
-		if offset > 0 {
-			r.parent = l.records[offset-1]
+	l.truncate(base)
+	add := func(r *modelRecord) {
+		if len(l.records) > 0 {
+			r.parent = l.records[len(l.records)-1]
 		}
 		l.records = append(l.records, r)
 	}
-	return l.records[base:]
+	if l.end() < base {
+		add(&modelRecord{log: l, offset: l.end(), marker: true})
+	}
+	for i := range int64(n) {
+		add(&modelRecord{log: l, offset: base + i})
+	}
+	return l.records[len(l.records)-n:]
 }
 
 func withFixture(t *testing.T, seed uint64, test func(*fixture)) {
@@ -281,6 +301,7 @@ func (f *fixture) writeBatch(topic string, partition, n int, options record.Buil
 	}
 	batch, began := builder.Bytes(), time.Now()
 	var base int64
+	var epoch int32
 	f.retry(fmt.Sprintf("write %d records to %s-%d", n, topic, partition), func() error {
 		t, err := f.describe(topic, 1)
 		if err != nil {
@@ -299,19 +320,47 @@ func (f *fixture) writeBatch(topic string, partition, n int, options record.Buil
 		if err != nil {
 			return err
 		}
-		base = resp.Topics[0].Partitions[0].BaseOffset
+		base, epoch = resp.Topics[0].Partitions[0].BaseOffset, t.Partitions[partition].LeaderEpoch
 		return kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
 	})
 	l := f.topics[topic][partition]
+	// After a gap, the offset of a new record does not show how many records the election has lost.
+	if followsGap := base-l.end() > extension.MinGap/2; followsGap {
+		l.truncate(f.endOfEpoch(topic, partition, l.epoch))
+	}
+	l.epoch = epoch
 	for i, r := range l.append(base, n) {
 		r.key, r.aborted = keys[i], aborted
 		f.records = append(f.records, r)
-		for _, older := range l.records[:r.offset] {
-			if r.key != "" && older.key == r.key && !aborted && older.superseded.IsZero() {
+		for _, older := range l.records {
+			if older.offset < r.offset && r.key != "" && older.key == r.key && !aborted && older.superseded.IsZero() {
 				older.superseded = began
 			}
 		}
 	}
+}
+
+// endOfEpoch returns the offset at which the leader's log leaves a leader epoch.
+func (f *fixture) endOfEpoch(topic string, partition int, epoch int32) (end int64) {
+	req := &kmsg.OffsetForLeaderEpochRequest{ReplicaID: -1, Topics: []kmsg.OffsetForLeaderEpochRequestTopic{{
+		Topic: topic,
+		Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{
+			{Partition: int32(partition), CurrentLeaderEpoch: -1, LeaderEpoch: epoch},
+		},
+	}}}
+	f.retry(fmt.Sprintf("find the end of epoch %d in %s-%d", epoch, topic, partition), func() error {
+		t, err := f.describe(topic, 1)
+		if err != nil {
+			return err
+		}
+		resp, err := request[*kmsg.OffsetForLeaderEpochResponse](f, t.Partitions[partition].Leader, req)
+		if err != nil {
+			return err
+		}
+		end = resp.Topics[0].Partitions[0].EndOffset
+		return kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
+	})
+	return end
 }
 
 // transact writes a transaction with another producer's records inside it, and leaves it open for a while. It writes
@@ -338,7 +387,7 @@ func (f *fixture) transact(topic string, partition, n int, open time.Duration, c
 		return kerr.ErrorForCode(resp.Markers[0].Topics[0].Partitions[0].ErrorCode)
 	})
 	l := f.topics[topic][partition]
-	l.append(int64(len(l.records)), 1)[0].marker = true
+	l.append(l.end(), 1)[0].marker = true
 }
 
 func (f *fixture) deleteRecords(topic string, partition int, before int64) {

@@ -267,7 +267,7 @@ func (m *consumerModel) clusterEvent() {
 	case n < 6 && m.stopped == 0:
 		m.writeAll()
 		p := m.rng.IntN(len(logs))
-		m.deleteRecords(topic, p, int64(max(0, len(logs[p].records)-m.rng.IntN(6))))
+		m.deleteRecords(topic, p, max(0, logs[p].end()-m.rng.Int64N(6)))
 	case n == 6:
 		m.delete(topic)
 		time.Sleep(pick(m.rng, 0, 0, 7*time.Second))
@@ -598,10 +598,10 @@ func (m *consumerModel) undelivered() error {
 		for _, topic := range member.topics {
 			for p, l := range m.topics[topic] {
 				tp := stele.TopicPartition{Topic: topic, Partition: int32(p)}
-				for _, r := range l.records[l.start:] {
+				for _, r := range l.records {
 					// An AtMost event announces that the log may differ below the position.
 					excuses := func(ev stele.ResetEvent, to int64) bool { return ev.AtMost && to > r.offset }
-					if !delivered[r] && !m.skippable(r, time.Now()) && !m.announced(tp, l.created, excuses) {
+					if r.offset >= l.start && !delivered[r] && !m.skippable(r, time.Now()) && !m.announced(tp, l.created, excuses) {
 						return fmt.Errorf("offset %d of %v was not delivered", r.offset, tp)
 					}
 				}
