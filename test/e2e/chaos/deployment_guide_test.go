@@ -75,7 +75,7 @@ func TestDeploymentGuideFromOneNodeToARestore(t *testing.T) {
 	s.sh("grep bootstrap production/clients/shop/java.properties", "public3:9094")
 	s.sh("stele profile create production --from production/admin.properties --replace")
 	s.sh("stele apply production/cluster.yaml --prune --yes; stele user list", "node", "admin")
-	s.mustFail("production/node-2/install.sh node1", "has the data of node 1")
+	s.mustFail("production/node-2/install.sh node1", "node 2 belongs on node2")
 	s.sh("ssh node2 'echo num.partitions=2 >>/etc/stele/server.properties'; production/node-2/install.sh node2", "Kept")
 	s.mustFail("echo num.partitions=3 >>production/node-2/server.properties; production/node-2/install.sh node2", "also edited")
 
