@@ -36,12 +36,15 @@ func TestADestinationFromBeforeItsPromotionDoesNotMirrorItsOwnMirror(t *testing.
 
 	destination.force(mirror.ForceOptions{KeepAll: true})
 	destination.write("new", 1)
+	// The second gap reaches beyond the first one if the link has seen the source's end by then.
+	want, err := destination.offset(destination.admin.ListEndOffsets)
+	must(t, err)
 	source.eventually(func() error {
 		// It fails too, unless the promotion came first. An earlier verdict may still be on its way. The gap of the first
 		// promotion must be truncated.
 		source.resume(true)
 		end, err := source.offset(source.admin.ListEndOffsets)
-		return harness.Expect(end == 4+extension.MinGap, "the log ends at %d (%v), want one record after the gap", end, err)
+		return harness.Expect(end == want, "the log ends at %d (%v), want %d, one record after the gap", end, err, want)
 	})
 	source.expectLog(values("old", 3), values("new", 1))
 }
