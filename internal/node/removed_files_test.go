@@ -84,7 +84,8 @@ func (t removalTest) run(removed removal, policy string, crashes bool) {
 	}
 	// The broker cannot know where the lost files have ended, so a gap follows.
 	next := int64(6)
-	if lostEnd := !slices.Contains(removed.left, 5); lostEnd {
+	lostEnd := !slices.Contains(removed.left, 5)
+	if lostEnd {
 		next += 1 + extension.MinGap
 	}
 	t.produce(n, next)
@@ -96,6 +97,13 @@ func (t removalTest) run(removed removal, policy string, crashes bool) {
 		t.Errorf("a new consumer got the offsets %v and %v, want %v", got, err, want)
 	}
 	want = slices.DeleteFunc(want, func(offset int64) bool { return offset < removed.lost })
+	if lostEnd {
+		_, err := t.consume(n, committed)
+		if loss, isLoss := errors.AsType[*kgo.ErrDataLoss](err); !isLoss || loss.ResetTo != int64(len(removed.left)) {
+			t.Errorf("a consumer with the leader epoch of a lost record got %v, want a truncation at %d", err, len(removed.left))
+		}
+		committed = kgo.NewOffset().At(removed.lost)
+	}
 	got, err := t.consume(n, committed, kgo.ConsumeResetOffset(kgo.NoResetOffset()))
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("a consumer at a lost offset got the offsets %v and %v, want %v without a reset", got, err, want)

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/fsck"
 	"github.com/stelelog/stele/internal/storage/log"
@@ -130,9 +131,23 @@ func (m *Manager) salvageOffline(ctx context.Context, a assignment) (lost []exte
 		return nil, errors.New("nothing was changed, because the controller did not take the partition offline; run " +
 			"`stele doctor`, or stop the broker and run `stele log salvage`")
 	}
-	settings := m.o.TopicConfig(m.image.Load(), a.topic.Name).Log
+	img := m.image.Load()
+	settings := m.o.TopicConfig(img, a.topic.Name).Log
+	// The partition has no leader in its present epoch. A mirror has the epochs of its source, and must not add one.
+	unusedEpoch := int32(record.NoLeaderEpoch)
+	state, exists := img.Partition(a.topic.Name, a.state.ID)
+	if exists && state.Leader == metadata.NoLeader && !img.MirroredTopic(a.topic.ID).ReadOnly() {
+		unusedEpoch = state.LeaderEpoch
+	}
+	var remoteEnd int64
+	if m.o.Tier != nil {
+		// An unreachable store must not prevent a salvage. The lost offsets then keep their epoch, which contradicts nothing.
+		if remoteEnd, err = m.o.Tier.RemoteEnd(ctx, kafka.TopicIDPartition{TopicID: a.topic.ID, Partition: a.state.ID}); err != nil {
+			unusedEpoch = record.NoLeaderEpoch
+		}
+	}
 	err = m.o.Dirs.Rewrite(a.name(), a.topic.ID, settings, func(fsys vfs.FS, dir string) error {
-		losses, err := fsck.Salvage(fsys, dir, true, m.now())
+		losses, err := fsck.SalvageOnlyReplica(fsys, dir, unusedEpoch, remoteEnd, m.now())
 		for _, loss := range losses {
 			if loss.To > loss.From { // otherwise the invalid bytes held no record
 				lost = append(lost, extension.LostOffsets{From: loss.From, To: loss.To, Notes: loss.Notes})

@@ -40,7 +40,20 @@ type Loss struct {
 // offsets and leader epochs, and the log ends at or above its recovery point. Transaction markers among the damaged
 // batches are restored from the transaction indexes and producer snapshots. An interrupted call can be repeated.
 func Salvage(fsys vfs.FS, dir string, execute bool, now time.Time) ([]Loss, error) {
-	s := &salvage{fs: fsys, dir: dir, dryRun: !execute, lastEpoch: record.NoLeaderEpoch, doubts: map[int64]doubt{}}
+	return (&salvage{fs: fsys, dir: dir, dryRun: !execute, unusedEpoch: record.NoLeaderEpoch}).run(now)
+}
+
+// SalvageOnlyReplica executes [Salvage] for a log of which no other copy exists. unusedEpoch is a leader epoch that is above all
+// those in the log, and that has never had a leader. If the end of the log is lost, its offsets get that epoch. A consumer that
+// has read the lost records then learns of a truncation (KIP-320), as it does after any other loss of a log's end.
+//
+// The offsets below remoteEnd keep their epochs, because the remote log still has those records, and would be in conflict.
+func SalvageOnlyReplica(fsys vfs.FS, dir string, unusedEpoch int32, remoteEnd int64, now time.Time) ([]Loss, error) {
+	return (&salvage{fs: fsys, dir: dir, unusedEpoch: unusedEpoch, remoteEnd: remoteEnd}).run(now)
+}
+
+func (s *salvage) run(now time.Time) ([]Loss, error) {
+	s.lastEpoch, s.doubts = record.NoLeaderEpoch, map[int64]doubt{}
 	if err := s.readEvidence(); err != nil {
 		return nil, err
 	}
@@ -55,6 +68,9 @@ func Salvage(fsys vfs.FS, dir string, execute bool, now time.Time) ([]Loss, erro
 		}
 	}
 	s.settleAll()
+	if err := s.endLastEpoch(); err != nil {
+		return nil, err
+	}
 	losses, err := s.fillHoles(now)
 	if err != nil {
 		return losses, err
@@ -66,12 +82,35 @@ func Salvage(fsys vfs.FS, dir string, execute bool, now time.Time) ([]Loss, erro
 	// No segment is left that can hold the last flushed offsets. They must not be assigned again.
 	// Neither must the committed offsets above them, which consumers may have read.
 	s.flushed = max(s.flushed, s.highWatermark)
-	if execute {
+	if !s.dryRun {
 		if err := s.continueAtRecoveryPoint(); err != nil {
 			return losses, err
 		}
 	}
 	return append(losses, Loss{Segment: segment.LogName(s.flushed), From: end, To: s.flushed}), nil
+}
+
+// endLastEpoch begins unusedEpoch after the last intact batch, if any offsets follow that batch. The checkpoint is written before the
+// segments, so that a repeated call fills the holes in the same way.
+func (s *salvage) endLastEpoch() error {
+	lostFrom := max(s.next, s.logStart)
+	end := max(lostFrom, s.flushed)
+	for _, h := range slices.Backward(s.holes) {
+		if h.To == lostFrom {
+			lostFrom = h.From
+		}
+	}
+	lostFrom = max(lostFrom, s.remoteEnd)
+	// Open rebuilds a lost checkpoint from the batches. A checkpoint with only the new epoch would prevent that.
+	lacksEarlierEpochs := s.epochs.Len() == 0 && lostFrom > s.logStart
+	if s.unusedEpoch == record.NoLeaderEpoch || lostFrom >= end || lacksEarlierEpochs {
+		return nil
+	}
+	var err error
+	if s.epochs, _, err = s.epochs.Assign(s.unusedEpoch, lostFrom); err != nil {
+		return err
+	}
+	return leaderepoch.Write(s.fs, s.path(leaderepoch.CheckpointName), s.epochs)
 }
 
 // fillHoles rewrites the segments that have holes, except in a dry run. After an error it returns the losses so far.
@@ -154,6 +193,9 @@ type salvage struct {
 	fs     vfs.FS
 	dir    string
 	dryRun bool
+	// These are as in SalvageOnlyReplica. Otherwise unusedEpoch is record.NoLeaderEpoch.
+	unusedEpoch int32
+	remoteEnd   int64
 
 	// What readEvidence has found.
 	bases, snapshots  []int64 // offsets in the file names

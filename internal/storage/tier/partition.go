@@ -347,3 +347,17 @@ func (p *Partition) Status() (s Status) {
 	}
 	return s
 }
+
+// RemoteEnd returns the end offset of a partition's remote log or backup as the store has it, or 0 if there is none.
+func (m *Manager) RemoteEnd(ctx context.Context, id kafka.TopicIDPartition) (int64, error) {
+	ctx, cancel := context.WithTimeout(ctx, m.Settings().LookupTimeout)
+	defer cancel()
+	manifest, _, err := m.readManifest(ctx, id)
+	if errors.Is(err, ErrNotFound) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	return manifest.End(), nil
+}

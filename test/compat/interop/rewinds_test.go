@@ -155,10 +155,7 @@ func TestEveryClientReadsAllThatFollowsARewind(t *testing.T) {
 			after.written = 1000
 			want := values(after.written, newRecords)
 			after.write("ledger", 0, newRecords)
-			// A salvage keeps the known offsets of the lost records in their leader epoch, as compaction would.
-			if !strings.Contains(kind.name, "accepted loss") {
-				after.expectTruncation(lostEpoch)
-			}
+			after.expectTruncation(lostEpoch)
 
 			s := after.clientsOf()
 			if kind.whileRunning {
@@ -320,4 +317,26 @@ func loseEndOfOnlyReplica(r rewinding) *stage {
 		})
 	}
 	return r.stage
+}
+
+func TestTheBackupGoesOnAfterASalvageOfRecordsThatItPartlyHas(t *testing.T) {
+	if onKafka() {
+		t.Skip("Kafka has no salvage")
+	}
+	t.Parallel()
+	s := nodeWithBackup(t)
+	for _, topic := range rewoundTopics {
+		s.create(topic, 1)
+		s.write(topic, 0, keptRecords)
+	}
+	loseEndOfOnlyReplica(rewinding{s, func() {
+		s.write("ledger", 0, 1)
+		s.stele("backup create before")
+		s.write("ledger", 0, 2)
+		s.write("quiet", 0, 1)
+	}})
+	s.reconnect()
+	s.write("ledger", 0, newRecords)
+	s.stele("backup create after")
+	s.stele("backup verify --data")
 }
