@@ -49,7 +49,7 @@ var causations = []causation{
 	{[]string{NoController}, []string{BrokerDown, BrokerUnresponsive, BrokerIsolated}, always},
 	{brokerFaults, partitionFaults, hasAllNodes},
 	// If the watching broker is one end of a broken link, it finds the other end unreachable instead of finding the link.
-	{[]string{AddressUnreachable}, []string{UnderMinISR, UnderReplicated}, cutsOffFollowers},
+	{[]string{AddressUnreachable}, []string{UnderMinISR, UnderReplicated, BrokerDemoted}, cutsOffFollowers},
 	// The store still belongs to the lost cluster, and disconnected clients keep trying.
 	{[]string{ApplicationsWaiting}, []string{SecondWriter, BackupOverdue, ClientsStranded}, always},
 	// A leader rejects requests during its download, and its followers begin to copy the records only afterwards.
@@ -173,10 +173,11 @@ func hasAllNodes(cause, effect *Finding) bool {
 	return !isMild && coversNodes(cause, effect)
 }
 
-// cutsOffFollowers holds if followers cannot reach a broker either, and only they and that broker are out of sync.
+// cutsOffFollowers holds if followers cannot reach a broker either, and only they and that broker are out of sync. That
+// broker can still fetch, but the controller takes it out of the ISRs so that it is not elected.
 func cutsOffFollowers(cause, effect *Finding) bool {
 	bothEnds := &Finding{Nodes: slices.Concat(cause.Nodes, cause.cutOffFollowers)}
-	return overlap(cause.cutOffFollowers, effect.Nodes) && coversNodes(bothEnds, effect)
+	return len(cause.cutOffFollowers) > 0 && coversNodes(bothEnds, effect)
 }
 
 func delaysInSyncReplicas(cause, effect *Finding) bool {
