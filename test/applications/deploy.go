@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"time"
 )
 
 // consumers are the applications that continue where an earlier process of theirs has ended.
@@ -21,6 +22,21 @@ func (s *Suite) Redeploy() {
 	}
 	s.startStopped()
 	s.AwaitProgress()
+}
+
+// RestartWithNewFiles kills all applications, and starts them with the client files as they are now. As in [Suite.Redeploy], that
+// pause is not judged. Start the suite without the application deployment, which would never finish the item in which it is killed.
+func (s *Suite) RestartWithNewFiles() {
+	s.t.Helper()
+	for name := range s.stop {
+		s.stopApplication(name)
+		s.wentBack[name] = true
+	}
+	s.writersKilled = time.Now()
+	s.UseClientFiles(s.clientFiles)
+	s.startStopped()
+	s.AwaitProgress()
+	s.judged = time.Now()
 }
 
 // WhileScaledOut adds a second process to the applications whose groups can share their work, calls f, and kills those

@@ -39,6 +39,19 @@ type history struct {
 	begun     map[item]time.Time
 	done      map[string]map[item][]time.Time // several times if the item was repeated
 	recovered map[string]map[string]int       // counts by the name of the error
+	outages   []outage
+}
+
+// An outage is a period in which the test has taken the whole cluster away.
+type outage struct{ from, to time.Time }
+
+// timeInOutages returns for how much of a period the cluster was away. An item that was processed just before an outage cannot be
+// committed, and cannot be repeated before the outage ends.
+func (h *history) timeInOutages(from, to time.Time) (total time.Duration) {
+	for _, o := range h.outages {
+		total += max(0, min(o.to.Sub(o.from), o.to.Sub(from), to.Sub(o.from), to.Sub(from)))
+	}
+	return total
 }
 
 func newHistory() *history {
@@ -121,7 +134,7 @@ func (h *history) repeats(app application) (count int, err error) {
 		if age <= maxRepeatAge {
 			continue
 		}
-		if limit := maxRepeatAge + h.sessionWait(app, first, last); age > limit {
+		if limit := maxRepeatAge + max(h.sessionWait(app, first, last), h.timeInOutages(first, last)); age > limit {
 			err = fmt.Errorf("the application %s processed %v again after %v, want at most %v", app.name, it, age, limit)
 		}
 	}
@@ -159,6 +172,7 @@ func (s *Suite) output(app application) string {
 
 func (s *Suite) readHistory() *history {
 	h := newHistory()
+	h.outages = s.outages
 	for _, app := range s.apps {
 		h.add(app, s.output(app))
 	}

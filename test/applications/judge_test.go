@@ -89,3 +89,18 @@ func TestLateRepeatIsAcceptedOnlyAfterTheWaitForASession(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheTimeOfAnOutageExcusesALateRepeat(t *testing.T) {
+	totals := application{name: "totals"}
+	for _, test := range []struct {
+		fromSecond, toSecond int64
+		wantAccepted         bool
+	}{{1, 40, true}, {45, 90, false}, {-60, 5, false}} {
+		h := newHistory()
+		h.add(totals, "@ 0 done orders 1\n@ 25000 done orders 2\n@ 50000 done orders 1\n")
+		h.outages = []outage{{time.Unix(test.fromSecond, 0), time.Unix(test.toSecond, 0)}}
+		if _, err := h.repeats(totals); (err == nil) != test.wantAccepted {
+			t.Errorf("a repeat after 50 s with the outage %+v has given %v", test, err)
+		}
+	}
+}

@@ -99,6 +99,7 @@ type Suite struct {
 	// writersKilled is the time of the last failover.
 	writersKilled time.Time
 	allowsRepeats bool
+	outages       []outage
 }
 
 // Start creates the topics with the cluster's default replication factor, starts the applications, and waits until all
@@ -238,9 +239,11 @@ func (s *Suite) AwaitProgress() {
 
 // AcrossOutage runs an operation that takes the whole cluster away for less than a minute, and waits for progress after it.
 // The pause is not judged. The applications must keep running, and [Suite.CheckResults] still expects every item.
-func (s *Suite) AcrossOutage(outage func()) {
+func (s *Suite) AcrossOutage(takeAway func()) {
 	s.t.Helper()
-	outage()
+	began := time.Now()
+	takeAway()
+	s.outages = append(s.outages, outage{began, time.Now()})
 	s.AwaitProgress()
 	s.judged = time.Now()
 }
