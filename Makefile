@@ -98,7 +98,7 @@ SOAK_PARTS := $(SOAK_RACE) $(SOAK_SIM_CLUSTER) $(SOAK_SIM_DOCTOR) $(SOAK_SIMULAT
 
 .DEFAULT_GOAL := help
 .PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(OTHER_SIMULATORS) chaos
-.PHONY: mutants soak browser packaging kubernetes bench bench-docs fuzz site clean
+.PHONY: mutants soak browser packaging years kubernetes bench bench-docs fuzz site clean
 .PHONY: operations migration upgrade registry image-context image-compat
 .PHONY: check check-rest check-all parts e2e applications production
 .PHONY: $(CHECK_SHARED) $(CHECK_MEANWHILE) $(CHECK_ALONE) $(REST_PARTS) $(SOAK_PARTS)
@@ -284,7 +284,12 @@ packaging: ## install and run the deb, the images, the compose files and the Hel
 	deploy/install-tools.sh
 	PATH=$$(deploy/install-tools.sh --path):$$PATH $(TEST) -tags chaos,packaging,invariants -timeout 1h -v -run '^TestPackaging' ./test/e2e/chaos
 	$(TEST) -tags packaging,invariants -timeout 30m -v ./test/e2e/testcontainers
-	$(MAKE) kubernetes
+	$(MAKE) years kubernetes
+
+years: ## the part of packaging that upgrades a cluster of 0.1.0 over ssh, replaces its secrets and restores it; needs the git history
+	deploy/install-tools.sh
+	test/compat/interop/install.sh
+	PATH=$$(deploy/install-tools.sh --path):$$PATH $(TEST) -tags interop,packaging,invariants -timeout 40m -v -run '^TestPackaging' ./test/e2e/production
 
 kubernetes: ## the part of packaging that runs the Helm chart on a real Kubernetes node, with applications
 	deploy/install-tools.sh

@@ -9,7 +9,7 @@ if [ "${1:-}" = --path ]; then
 	exit
 fi
 packages=(buildah runc rpm systemd iproute2 nftables podman netavark aardvark-dns iptables bash-static busybox-static
-	maven python3-venv containerd crun containernetworking-plugins openssl procps)
+	maven python3-venv containerd crun containernetworking-plugins openssl procps openssh-client openssh-server sudo)
 # Some builds of Node.js include npm and conflict with its package.
 command -v npm >/dev/null || packages+=(npm)
 command -v javac >/dev/null || packages+=(default-jdk-headless)

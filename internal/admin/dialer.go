@@ -163,6 +163,12 @@ func (d *Dialer) Explain(err error) error {
 	if d.rejected != nil {
 		return d.rejected
 	}
+	// A starting node refuses connections at first, and then accepts them without responding.
+	if hasTried := len(d.reached)+len(d.failed) > 0; hasTried && !d.served && !IsRejection(err) {
+		if starting := ExplainStart(d.Bootstrap); starting != nil {
+			return withDiagnosis(err, "%w", starting)
+		}
+	}
 	// A server that closed connections explains only an error without a response: another may have responded since.
 	unanswered := dialcheck.ClosedByPeer(err) || !d.served
 	if unanswered && len(d.closed) > 0 {

@@ -37,6 +37,9 @@ var withoutGoldenFile = map[string]string{
 	"compat":              "prints what Kafka's scripts print",
 	"completion":          "prints shell scripts",
 	"init restart":        "needs machines with ssh; test/e2e/production runs it",
+	"init rotate":         "needs a cluster from stele init; test/e2e/production runs it",
+	"user rotate":         "must log in with SCRAM; see TestBothPasswordsWorkUntilTheRotationIsFinished",
+	"user logins":         "needs clients that log in; see TestManyLoginsOfAUserFromAnAddressAreOneEvent",
 	"ready":               "prints one word",
 	"pod prepare":         "prints only progress; test/e2e/kubernetes runs it",
 	"pod converge":        "prints only progress; test/e2e/kubernetes runs it",
@@ -261,6 +264,7 @@ func (s *session) recordSecurity() {
 	s.record("user create ann")
 	s.record("user list", "SCRAM-SHA-256", "SCRAM-SHA-512")
 	s.record("user set-password ann")
+	s.record("user finish-rotation --yes ann")
 	s.record("user delete --yes ann")
 	s.record("acl add --allow-principal User:ann --operation write --topic orders")
 	s.record("acl list", "User:ann")

@@ -130,7 +130,8 @@ func addCommands(e *command.Env, root *cobra.Command) {
 		apply.NewCommand(e), brokers.NewClusterCommand(e), topics.NewConfigCommand(e), brokers.NewCommand(e),
 		brokers.NewBalancerCommand(e), partitions.NewCommand(e), brokers.NewQuorumCommand(e))
 	addGroup("Control access",
-		access.NewUserCommand(e), access.NewACLCommand(e), access.NewTokenCommand(e), access.NewQuotaCommand(e))
+		access.NewUserCommand(e, apply.NewRotateCommand(e)), access.NewACLCommand(e),
+		access.NewTokenCommand(e), access.NewQuotaCommand(e))
 	addGroup("Back up, mirror and migrate", backup.NewCommand(e), mirror.NewCommand(e), migrate.NewCommand(e))
 	addGroup("Inspect and repair stored records",
 		logs.NewCommand(e), backup.NewTierCommand(e), topics.NewDiscardedCommand(e))

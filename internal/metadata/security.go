@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // ScramKey identifies a SCRAM credential. Mechanism is 1 for SHA-256 and 2 for SHA-512.
@@ -18,6 +19,46 @@ type ScramKey struct {
 
 func (k ScramKey) compare(o ScramKey) int {
 	return cmp.Or(strings.Compare(k.User, o.User), cmp.Compare(k.Mechanism, o.Mechanism))
+}
+
+// Rotation is the state of a password whose replacement Stele's commands have begun or finished (P22). It is stored in
+// extension.TagRotation. Both keys are empty once the old password is revoked.
+type Rotation struct {
+	OldStoredKey []byte
+	OldServerKey []byte
+}
+
+// Rotation returns nil for a credential that was set as in Kafka, where connections outlive their password.
+func (r *UserScramCredentialRecord) Rotation() *Rotation {
+	rotation, _ := decodeTag[Rotation](extension.TagRotation, r.Unknown) // nil if malformed, which no controller writes
+	return rotation
+}
+
+// WithRotation returns a copy of r that has a rotation.
+func (r *UserScramCredentialRecord) WithRotation(rotation Rotation) *UserScramCredentialRecord {
+	changed := *r
+	changed.Unknown = encodeTag(extension.TagRotation, &rotation)
+	return &changed
+}
+
+// OldPassword returns the credential of a replaced password that still works, or nil. It has the same salt as r.
+func (r *UserScramCredentialRecord) OldPassword() *UserScramCredentialRecord {
+	rotation := r.Rotation()
+	if rotation == nil || len(rotation.OldStoredKey) == 0 {
+		return nil
+	}
+	old := *r
+	old.StoredKey, old.ServerKey, old.Unknown = rotation.OldStoredKey, rotation.OldServerKey, nil
+	return &old
+}
+
+// Accepts reports whether the password with this StoredKey logs in.
+func (r *UserScramCredentialRecord) Accepts(storedKey []byte) bool {
+	if hmac.Equal(r.StoredKey, storedKey) {
+		return true
+	}
+	old := r.OldPassword()
+	return old != nil && hmac.Equal(old.StoredKey, storedKey)
 }
 
 // ACLs returns the ACLs by ID. The caller must not modify the records.

@@ -406,6 +406,7 @@ func (b *brokerPart) addStatus(status *extension.NodeStatus) {
 			}
 		}
 	}
+	status.NodeLogin = b.security.describeNodeLogin()
 	own := b.ownTime()
 	status.ClockErrorMs = own.Sub(b.clocks.Agree(own)).Milliseconds()
 	status.Limits = b.nodeLimits()

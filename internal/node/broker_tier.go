@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/config"
@@ -12,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/security/authn"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/restorepoint"
 	"github.com/stelelog/stele/internal/storage/log"
@@ -104,6 +106,7 @@ func (b *brokerPart) startRestorePoints() {
 		Image: b.lifecycle.Image, CurrentImage: b.lifecycle.CurrentImage, Send: send,
 		IntervalWithoutBackup: b.config.Duration(config.RemoteLogStorageSnapshotIntervalMs),
 		Credentials:           b.config.Bool(config.RemoteLogStorageSnapshotCredentialsEnable),
+		FirstCredentials:      b.firstCredentials(),
 		Now:                   b.agreedTime, Logger: b.logger, Ledger: b.ledger,
 	})
 	b.runUntilStop(b.points.Run)
@@ -125,4 +128,17 @@ func (b *brokerPart) sessionCurrent() bool {
 	own, ok := b.lifecycle.Image().Broker(b.id)
 	return ok && own.Epoch == b.lifecycle.Epoch() && !own.Fenced &&
 		b.lifecycle.MetadataLag() < b.config.Duration(config.BrokerSessionTimeoutMs)
+}
+
+// firstCredentials returns the credentials of initial.scram.credentials, if a later start would give the same ones.
+func (b *brokerPart) firstCredentials() (credentials []*metadata.UserScramCredentialRecord) {
+	setting := b.config.String(config.InitialScramCredentials)
+	if !strings.Contains(setting, "saltedpassword=") {
+		return nil // a plain password gets a random salt each time
+	}
+	records, _ := authn.ParseScramCredentials(setting) // only the formatting of a disk needs them to be valid
+	for _, record := range records {
+		credentials = append(credentials, record.(*metadata.UserScramCredentialRecord))
+	}
+	return credentials
 }

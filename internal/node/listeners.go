@@ -89,6 +89,9 @@ func (n *Node) listener(l config.Listener, scope wire.Scope) network.Listener {
 	if scope == wire.ScopeBroker { // controllers must authenticate each other before they can read any metadata
 		listener.Configured = n.broker.serving
 	}
+	if scope == wire.ScopeController && listener.Security != nil && listener.Security.Server().TLS != nil {
+		listener.NodeSecurity = n.security.secured(n.security.certificateListener())
+	}
 	return listener
 }
 

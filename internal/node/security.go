@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/authn"
@@ -76,13 +77,54 @@ func (s *securityPart) secured(name string) *authn.Listener {
 	return s.listeners[at]
 }
 
+// certificateListener returns controller.certificate.listener.name in upper case, or "".
+func (s *securityPart) certificateListener() string {
+	return strings.ToUpper(strings.TrimSpace(s.config.String(config.ControllerCertificateListenerName)))
+}
+
+// logsInByCertificate reports whether this node uses the certificateListener for its connections to controllers. That depends on
+// a second setting, so that all nodes can accept certificates before the first node presents one.
+func (s *securityPart) logsInByCertificate() bool {
+	name := s.certificateListener()
+	return name != "" && name == s.config.InterBrokerListener()
+}
+
+// describeNodeLogin returns the state of the certificateListener, or nil if there is none.
+func (s *securityPart) describeNodeLogin() *extension.NodeLogin {
+	l := s.secured(s.certificateListener())
+	if l == nil {
+		return nil
+	}
+	login := &extension.NodeLogin{Trusted: l.TrustedSubjects(), HasPassword: s.config.IsSet(config.SASLJAASConfig)}
+	if s.logsInByCertificate() {
+		login.Issuer = l.Certificates()[0].Issuer.String()
+	}
+	return login
+}
+
+// checkCertificateListener returns an error if controller.certificate.listener.name would not authenticate nodes.
+func (s *securityPart) checkCertificateListener(controller string) error {
+	name := s.certificateListener()
+	if name == "" {
+		return nil
+	}
+	setting := config.ControllerCertificateListenerName.Name()
+	if l := s.secured(name); l == nil || l.Server() == nil || !l.Server().LogsInByCertificate() {
+		return fmt.Errorf("%s: %s must be a listener with the protocol SSL and ssl.client.auth=required", setting, name)
+	}
+	if protocol, _ := s.config.SecurityProtocol(controller); !protocol.TLS() {
+		return fmt.Errorf("%s: the controller listener %s must have the protocol SSL or SASL_SSL", setting, controller)
+	}
+	return nil
+}
+
 // listenerUses returns the listeners that the node binds or connects to.
 func (s *securityPart) listenerUses() (uses []authn.ListenerOptions, controller string) {
 	c := s.config
 	if names := c.List(config.ControllerListenerNames); len(names) > 0 {
 		controller = strings.ToUpper(names[0])
 		uses = append(uses, authn.ListenerOptions{
-			Name: controller, Controller: true, Connect: true,
+			Name: controller, Controller: true, Connect: !s.logsInByCertificate(),
 			Mechanism: c.String(config.SASLMechanismControllerProtocol),
 		})
 	}
@@ -100,6 +142,10 @@ func (s *securityPart) listenerUses() (uses []authn.ListenerOptions, controller 
 				Mechanism: c.String(config.SASLMechanismInterBrokerProtocol),
 			})
 		}
+	}
+	// A dedicated controller does not bind that listener, but needs its stores.
+	if name := s.certificateListener(); name != "" && !c.HasRole("broker") {
+		uses = append(uses, authn.ListenerOptions{Name: name, Accept: true, Connect: true})
 	}
 	for i := range uses {
 		uses[i].Protocol, _ = c.SecurityProtocol(uses[i].Name) // validated by Parse
@@ -128,7 +174,14 @@ func (s *securityPart) load() error {
 		s.listeners = append(s.listeners, l)
 		s.logSecurityWarnings(l)
 	}
+	if err := s.checkCertificateListener(controller); err != nil {
+		return err
+	}
 	s.dialers = dialers{controller: s.dialer(controller), interBroker: s.dialer(s.config.InterBrokerListener())}
+	if s.logsInByCertificate() {
+		l := s.secured(s.certificateListener())
+		s.dialers.controller = s.dialerOf(controller, func() *authn.Client { return l.Client().AsNode() })
+	}
 	s.warnOfUnusedSecurity(uses)
 	var watchers []func(context.Context)
 	for _, l := range s.listeners {
@@ -241,9 +294,14 @@ func (s *securityPart) dialer(name string) rpc.Dialer {
 	if l == nil || l.Client() == nil {
 		return rpc.Dialer{Transport: s.opts.Dial}
 	}
+	return s.dialerOf(name, l.Client)
+}
+
+// dialerOf returns a dialer that asks client for the current credentials at each connection to the named listener.
+func (s *securityPart) dialerOf(name string, client func() *authn.Client) rpc.Dialer {
 	d := rpc.Dialer{
 		Transport: func(ctx context.Context, network, address string) (net.Conn, error) {
-			return l.Client().Dialer(s.opts.Dial)(ctx, network, address)
+			return client().Dialer(s.opts.Dial)(ctx, network, address)
 		},
 		OnError: func(address string, err error) {
 			if _, rejected := errors.AsType[*rpc.SASLError](err); rejected || authn.RejectedByTLS(err) {
@@ -251,8 +309,8 @@ func (s *securityPart) dialer(name string) rpc.Dialer {
 			}
 		},
 	}
-	if l.Client().SASL != nil {
-		d.SASL = func() sasl.Mechanism { return l.Client().SASL }
+	if client().SASL != nil {
+		d.SASL = func() sasl.Mechanism { return client().SASL }
 	}
 	return d
 }

@@ -115,19 +115,20 @@ func SetPassword(ctx context.Context, client *kgo.Client, user, password string,
 	return nil
 }
 
-// IsUserOfNodes reports whether a running broker logs in to the other nodes as user. A broker that is down or runs Apache
+// UsersOfNodes returns the users as which the running brokers log in to the other nodes. A broker that is down or runs Apache
 // Kafka is not checked, because it must not prevent a change to a user whose password was stolen.
-func IsUserOfNodes(ctx context.Context, client *kgo.Client, user string) (bool, error) {
+func UsersOfNodes(ctx context.Context, client *kgo.Client) (users []string, _ error) {
 	statuses, err := admin.AskBrokers(ctx, client, "read the login of", admin.RequestNodeStatus)
-	if err != nil {
-		return false, err
-	}
 	for _, status := range statuses.Values {
-		if slices.Contains(status.SCRAMUsers, user) {
-			return true, nil
-		}
+		users = append(users, status.SCRAMUsers...)
 	}
-	return false, nil
+	return users, err
+}
+
+// IsUserOfNodes reports whether user is among the [UsersOfNodes].
+func IsUserOfNodes(ctx context.Context, client *kgo.Client, user string) (bool, error) {
+	users, err := UsersOfNodes(ctx, client)
+	return slices.Contains(users, user), err
 }
 
 // CheckUserIsDeletable returns an error if IsUserOfNodes is true for user.
@@ -151,15 +152,21 @@ func DeleteCredentials(ctx context.Context, client *kgo.Client, user string, cre
 			return err
 		}
 	}
+	awaitRevocation(ctx, client, func() bool {
+		return awaitCredentials(ctx, client, user, func(have []kadm.CredInfo) bool {
+			return !slices.ContainsFunc(credentials, func(c kadm.CredInfo) bool { return slices.Contains(have, c) })
+		})
+	})
+	return nil
+}
+
+// awaitRevocation returns when no broker serves a revoked password any more. await reports whether all brokers show the change.
+func awaitRevocation(ctx context.Context, client *kgo.Client, await func() (everywhere bool)) {
 	untilIsolated, cancel := context.WithTimeout(ctx, isolationTime)
 	defer cancel()
-	everywhere := awaitCredentials(ctx, client, user, func(have []kadm.CredInfo) bool {
-		return !slices.ContainsFunc(credentials, func(c kadm.CredInfo) bool { return slices.Contains(have, c) })
-	})
-	if !everywhere || mayHaveFencedBroker(untilIsolated, client) {
+	if !await() || mayHaveFencedBroker(untilIsolated, client) {
 		<-untilIsolated.Done() // such a broker may have been cut off a moment ago, and still serve the user
 	}
-	return nil
 }
 
 // isolationTime is how long a broker that misses a change goes on serving clients: its lease, and the time in which a cut-off

@@ -23,6 +23,9 @@ type BrokerLoad struct {
 	Release string `json:"release,omitempty"`
 }
 
+// FirstRelease is the only release that does not report itself.
+const FirstRelease = "0.1.0"
+
 // AddReleases asks the running brokers for their versions. A broker keeps an empty Release if it does not respond within two
 // seconds, runs Apache Kafka, or denies the client DESCRIBE on the cluster.
 func AddReleases(ctx context.Context, client *kgo.Client, brokers []*BrokerLoad) {
@@ -39,7 +42,7 @@ func AddReleases(ctx context.Context, client *kgo.Client, brokers []*BrokerLoad)
 	for _, b := range brokers {
 		i := slices.Index(responses.Brokers, b.Broker.Broker)
 		if i >= 0 && !responses.Values[i].Denied {
-			b.Release = cmp.Or(responses.Values[i].Release, "0.1.0") // the only release that does not report itself
+			b.Release = cmp.Or(responses.Values[i].Release, FirstRelease)
 		}
 	}
 }

@@ -58,8 +58,8 @@ func (r *Restore) Run(ctx context.Context) error {
 		r.restoreQuotas,
 		r.deleteLeftOut,
 		r.admitApplications,
-		r.finish,
 		r.adviseOnState,
+		r.finish,
 	)
 }
 
@@ -182,7 +182,8 @@ func (r *Restore) admitApplications(ctx context.Context) error {
 	return topics.AdmitApplications(ctx, r.client)
 }
 
-// finish removes the topics' restore sources, so that their later leaders do not depend on the store.
+// finish removes the topics' restore sources, so that their later leaders do not depend on the store. Its last request also replaces
+// the outdated first passwords: an earlier request would lock the command out, and a later one could not be repeated.
 func (r *Restore) finish(ctx context.Context) error {
 	var finished []kafka.UUID
 	for _, t := range r.Topics {
@@ -190,10 +191,18 @@ func (r *Restore) finish(ctx context.Context) error {
 			finished = append(finished, t.ID)
 		}
 	}
-	for batch := range slices.Chunk(finished, partitionBatch) {
-		if err := r.send(ctx, extension.Restore{Finished: batch}); err != nil {
+	for len(finished) > partitionBatch {
+		if err := r.send(ctx, extension.Restore{Finished: finished[:partitionBatch]}); err != nil {
 			return fmt.Errorf("finish the restore: %w", err)
 		}
+		finished = finished[partitionBatch:]
+	}
+	last := extension.Restore{Finished: finished, Credentials: storedForm(r.outdatedFirstUsers), ReplacedKeys: r.firstKeys}
+	if err := r.send(ctx, last); err != nil {
+		return fmt.Errorf("finish the restore: %w", err)
+	}
+	for _, c := range r.outdatedFirstUsers {
+		r.FirstPasswordsReplaced = append(r.FirstPasswordsReplaced, c.Name)
 	}
 	return nil
 }

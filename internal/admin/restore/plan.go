@@ -104,6 +104,8 @@ type Restore struct {
 	Warnings  []string `json:"warnings"`
 	// StateAdvice is set by Run if applications must discard their local state.
 	StateAdvice string `json:"stateAdvice,omitempty"`
+	// FirstPasswordsReplaced is set by Run. It has the users whose password is no longer that of initial.scram.credentials.
+	FirstPasswordsReplaced []string `json:"firstPasswordsReplaced,omitempty"`
 	// Failed has the settings, quotas and events that Run could not restore, which did not stop the rest.
 	Failed []error `json:"-"`
 
@@ -126,9 +128,12 @@ type Restore struct {
 
 	// resumed is set if an earlier run has created a topic, and so has completed all steps before that.
 	resumed  bool
-	settings tier.Snapshot          // the settings, ACLs, quotas and credentials to restore
-	leftOut  []tier.TopicDefinition // the store's topics that a cluster which takes it over will not have
-	offsets  map[string][]offset    // to set, by group
+	settings tier.Snapshot // the settings, ACLs, quotas and credentials to restore
+	// outdatedFirstUsers replace the cluster's credentials that have one of firstKeys; see tier.Snapshot.FirstCredentials.
+	outdatedFirstUsers []credential
+	firstKeys          [][]byte
+	leftOut            []tier.TopicDefinition // the store's topics that a cluster which takes it over will not have
+	offsets            map[string][]offset    // to set, by group
 }
 
 // Plan reads the store and checks that the cluster can be restored from it. It changes neither. The cluster must

@@ -18,7 +18,6 @@ import (
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/acl"
 )
 
@@ -55,6 +54,9 @@ func (r *Restore) planSettings(ctx context.Context) error {
 	}
 	if r.o.WithoutUsers {
 		r.settings.Credentials = nil
+	}
+	if err := r.planCredentials(ctx); err != nil {
+		return err
 	}
 	r.describeSettings()
 	if r.ACLs == 0 {
@@ -115,22 +117,6 @@ func (r *Restore) checkAuthorizer(ctx context.Context) error {
 			"pass --without-acls")
 	} else if err != nil {
 		return admin.WrapError("describe ACLs", err)
-	}
-	return nil
-}
-
-func (r *Restore) restoreCredentials(ctx context.Context) error {
-	for batch := range slices.Chunk(r.settings.Credentials, restoreBatch) {
-		var restore extension.Restore
-		for _, c := range batch {
-			restore.Credentials = append(restore.Credentials, extension.StoredCredential{
-				User: c.Name, Mechanism: c.Mechanism, Iterations: c.Iterations, Salt: c.Salt, StoredKey: c.StoredKey,
-				ServerKey: c.ServerKey,
-			})
-		}
-		if err := r.send(ctx, restore); err != nil {
-			return fmt.Errorf("restore the SCRAM credentials: %w", err)
-		}
 	}
 	return nil
 }

@@ -91,6 +91,7 @@ var saslDefs = []Def{
 	{Name: "sasl.login.refresh.window.jitter", Type: Double, Default: new("0.05"), Scope: PerBroker, Support: tokenRenewal, Doc: "Jitter of token renewal."},
 	{Name: "sasl.login.retry.backoff.max.ms", Type: Long, Default: new("10000"), Support: tokenRenewal, Doc: "Longest pause between token requests."},
 	{Name: "sasl.login.retry.backoff.ms", Type: Long, Default: new("100"), Support: tokenRenewal, Doc: "First pause between token requests."},
+	{Name: "controller.certificate.listener.name", Type: String, Doc: "Stele only: an SSL listener with ssl.client.auth=required, whose key store and trust store also serve the nodes on the controller listener. Other clients of the controller listener log in as usual. A node connects to controllers in this way if the listener is also its inter.broker.listener.name."},
 	{Name: "sasl.mechanism.controller.protocol", Type: String, Default: new("GSSAPI"), Check: oneOf(mechanisms...), Doc: "SASL mechanism for connections to controllers."},
 	{Name: "sasl.mechanism.inter.broker.protocol", Type: String, Default: new("GSSAPI"), Check: oneOf(mechanisms...), Doc: "SASL mechanism between brokers."},
 	{Name: "sasl.oauthbearer.allow.unverified.audience", Type: Boolean, Default: new("false"), Doc: "Accept tokens for any audience if sasl.oauthbearer.expected.audience is not set."},

@@ -41,6 +41,7 @@ var (
 	ConsoleSchemaRegistryURL                             = listKey[OfBroker]("console.schema.registry.url")
 	ConsoleSchemaRegistryUserInfo                        = textKey[OfBroker]("console.schema.registry.user.info")
 	ControlledShutdownEnable                             = boolKey[OfBroker]("controlled.shutdown.enable")
+	ControllerCertificateListenerName                    = textKey[OfBroker]("controller.certificate.listener.name")
 	ControllerListenerNames                              = listKey[OfBroker]("controller.listener.names")
 	ControllerQuorumAutoJoinEnable                       = boolKey[OfBroker]("controller.quorum.auto.join.enable")
 	ControllerQuorumBootstrapServers                     = listKey[OfBroker]("controller.quorum.bootstrap.servers")

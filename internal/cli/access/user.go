@@ -2,6 +2,8 @@ package access
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -12,8 +14,8 @@ import (
 	"github.com/stelelog/stele/internal/cli/command"
 )
 
-// NewUserCommand returns `stele user`.
-func NewUserCommand(e *command.Env) *cobra.Command {
+// NewUserCommand returns `stele user`. rotate is its subcommand of that name, which shares the client files with `stele apply`.
+func NewUserCommand(e *command.Env, rotate *cobra.Command) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "user",
 		Short: "Manage users with SCRAM passwords",
@@ -22,19 +24,23 @@ of standard input, or from --password-file. Only a salted hash is sent to the cl
 		Example: `  stele user create ann
   stele user list`,
 	}
-	cmd.AddCommand(newUserList(e), newUserCreate(e), newUserSetPassword(e), newUserDelete(e))
+	cmd.AddCommand(newUserList(e), newUserCreate(e), newUserSetPassword(e), rotate, newUserFinishRotation(e), newUserLogins(e),
+		newUserDelete(e))
 	return cmd
 }
 
 type userView struct {
 	User       string           `json:"user"`
 	Iterations map[string]int32 `json:"iterations"` // by mechanism
+	// HasOldPassword is set during a rotation. OldPasswordFrom has the addresses that are connected with the old password.
+	HasOldPassword  bool     `json:"hasOldPassword,omitempty"`
+	OldPasswordFrom []string `json:"oldPasswordFrom,omitempty"`
 }
 
 func newUserList(e *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use:     "list",
-		Short:   "List users and their mechanisms",
+		Short:   "List users, their mechanisms, and who still uses an old password",
 		Example: "  stele user list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -44,15 +50,23 @@ func newUserList(e *command.Env) *cobra.Command {
 					return err
 				}
 				views, t := []userView{}, command.Table{Header: []string{"USER", "MECHANISM", "ITERATIONS"}}
+				rotations, _, _ := access.ListRotations(ctx, client) // Apache Kafka and release 0.1.0 have none
 				for _, user := range users.Sorted() {
-					view := userView{user.User, map[string]int32{}}
+					view := userView{User: user.User, Iterations: map[string]int32{}}
+					view.OldPasswordFrom, view.HasOldPassword = rotations[user.User]
 					for _, c := range user.CredInfos {
 						view.Iterations[c.Mechanism.String()] = c.Iterations
 						t.Add(user.User, c.Mechanism, c.Iterations)
 					}
 					views = append(views, view)
 				}
-				return e.Show(views, t)
+				if err := e.Show(views, t); err != nil || e.Output == "json" {
+					return err
+				}
+				for _, user := range slices.Sorted(maps.Keys(rotations)) {
+					e.PrintLine("The old password of %s still works, and %s.", user, describeUse(rotations[user]))
+				}
+				return nil
 			})
 		},
 	}
@@ -111,12 +125,14 @@ func newUserCreate(e *command.Env) *cobra.Command {
 
 func newUserSetPassword(e *command.Env) *cobra.Command {
 	var file, password string
+	var keepOld bool
 	confirm := &command.Confirmation{Question: "Change the password of the nodes' user?"}
 	cmd := &cobra.Command{
 		Use:   "set-password NAME",
 		Short: "Change a user's password, for all of its mechanisms",
 		Long: `Change a user's password, for all of its mechanisms. Open connections stay open until they
-must authenticate again; see connections.max.reauth.ms.
+must authenticate again; see connections.max.reauth.ms. With --keep-old, both passwords work until
+stele user finish-rotation. For the users of a cluster.yaml, stele user rotate also writes the client files.
 
 The change counts as destructive only for the user as which the nodes log in to each other.`,
 		Example: `  stele user set-password ann
@@ -129,9 +145,13 @@ The change counts as destructive only for the user as which the nodes log in to 
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				if confirm.Previewing {
-					return previewPasswordChange(ctx, e, client, args[0], confirm)
+					return previewPasswordChange(ctx, e, client, args[0], keepOld, confirm)
 				}
-				if err := access.ChangePassword(ctx, client, args[0], password); err != nil {
+				change := access.ChangePassword
+				if keepOld {
+					change = access.StartRotation
+				}
+				if err := change(ctx, client, args[0], password); err != nil {
 					return err
 				}
 				return e.Done("changed", args[0])
@@ -139,11 +159,12 @@ The change counts as destructive only for the user as which the nodes log in to 
 		},
 	}
 	cmd.Flags().StringVar(&file, "password-file", "", "file whose first line is the password")
+	cmd.Flags().BoolVar(&keepOld, "keep-old", false, "let the old password work too, until stele user finish-rotation")
 	return e.Destructive(cmd, confirm)
 }
 
 func previewPasswordChange(
-	ctx context.Context, e *command.Env, client *kgo.Client, user string, confirm *command.Confirmation,
+	ctx context.Context, e *command.Env, client *kgo.Client, user string, keepOld bool, confirm *command.Confirmation,
 ) error {
 	if _, err := access.ExistingCredentials(ctx, client, user); err != nil {
 		return err
@@ -152,11 +173,12 @@ func previewPasswordChange(
 	if err != nil {
 		return err
 	}
-	if confirm.ProceedsIfHarmless(!isUserOfNodes) {
+	locksNodesOut := isUserOfNodes && !keepOld
+	if confirm.ProceedsIfHarmless(!locksNodesOut) {
 		return nil
 	}
 	change := "change the password of user " + user
-	if isUserOfNodes {
+	if locksNodesOut {
 		change += ", as which the nodes log in to each other; replication would stop unless their settings have this password"
 	}
 	return e.ShowPreview(change)

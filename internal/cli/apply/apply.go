@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/apply"
 	"github.com/stelelog/stele/internal/admin/desired"
@@ -217,6 +219,9 @@ func (c *applyCommand) withReachableServers(ctx context.Context, work func(conte
 		if isRejected && !errors.Is(rejected, io.EOF) {
 			return final(rejected)
 		}
+		if starting := admin.ExplainStart(s.Bootstrap); starting != nil {
+			return fmt.Errorf("%w (%w)", starting, results[0])
+		}
 		return fmt.Errorf("no broker responds at %s: %w; check --bootstrap-server and --command-config",
 			s.Bootstrap[0], results[0])
 	}
@@ -256,6 +261,13 @@ func (c *applyCommand) plan(ctx context.Context, client *kgo.Client) (plan desir
 	c.explainNewPasswords(plan.Changes)
 	plan.Problems = append(plan.Problems, users.problems...)
 	plan.Warnings = append(plan.Warnings, users.warnings...)
+	if c.scramMechanism() != "" {
+		rotations, _, _ := access.ListRotations(ctx, client) // Apache Kafka and release 0.1.0 have none
+		if names := slices.Sorted(maps.Keys(rotations)); len(names) > 0 {
+			plan.Warnings = append(plan.Warnings, fmt.Sprintf("The old passwords of %s still work. Once the applications have the "+
+				"new ones, run `stele user finish-rotation --all`.", humanize.FirstNames(names, ", ", 5)))
+		}
+	}
 	return plan, users, nil
 }
 

@@ -1,7 +1,9 @@
 package apply
 
 import (
+	"bytes"
 	"cmp"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"maps"
@@ -16,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/cli/properties"
+	"github.com/stelelog/stele/internal/cli/provision"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/authn"
 )
@@ -100,8 +103,23 @@ func (c *applyCommand) ownListener() (listener clientListener, err error) {
 	defer credentials.Close()
 	return clientListener{
 		bootstrap: strings.Join(c.Settings.Bootstrap, ","), protocol: credentials.Protocol.String(),
-		mechanism: c.scramMechanism(), authorities: credentials.TrustedPEM(),
+		mechanism: c.scramMechanism(), authorities: c.currentAuthorities(credentials.TrustedPEM()),
 	}, nil
+}
+
+// currentAuthorities returns the CAs that clients must trust, given those that the command trusts. If `stele init` has written
+// one of those beside the YAML file, that file decides. Otherwise a profile from before `stele init rotate --new-ca` would take
+// the new CA out of the client files again.
+func (c *applyCommand) currentAuthorities(own string) string {
+	ofCluster, _ := os.ReadFile(filepath.Join(filepath.Dir(c.path), provision.CAFile)) // most directories have none
+	// Any other file of that name may have a key too, which must not reach the clients.
+	isOfInit := !bytes.Contains(ofCluster, []byte("PRIVATE KEY"))
+	for block, rest := pem.Decode([]byte(own)); isOfInit && block != nil; block, rest = pem.Decode(rest) {
+		if bytes.Contains(ofCluster, pem.EncodeToMemory(block)) {
+			return string(ofCluster)
+		}
+	}
+	return own
 }
 
 // clientFiles returns the text of each file in a user's directory, by name. dir is an absolute path.

@@ -126,7 +126,8 @@ func (c *applyCommand) checkLogins(ctx context.Context, cluster *desired.Cluster
 	return result, nil
 }
 
-func (c *applyCommand) checkLogin(ctx context.Context, result *logins, user, password string) error {
+// logIn tries a user's password at a broker.
+func (c *applyCommand) logIn(ctx context.Context, address, user, password string) error {
 	auth := scram.Auth{User: user, Pass: password}
 	mechanism := auth.AsSha512Mechanism()
 	if c.scramMechanism() == config.MechanismScram256 {
@@ -138,7 +139,12 @@ func (c *applyCommand) checkLogin(ctx context.Context, result *logins, user, pas
 	}
 	ctx, cancel := context.WithTimeout(ctx, admin.RequestTimeout)
 	defer cancel()
-	_, err := asUser.TryServer(ctx, c.Settings.Usable[0])
+	_, err := asUser.TryServer(ctx, address)
+	return err
+}
+
+func (c *applyCommand) checkLogin(ctx context.Context, result *logins, user, password string) error {
+	err := c.logIn(ctx, c.Settings.Usable[0], user, password)
 	_, isGiven := c.givenPasswords[user]
 	wasJustSet := slices.ContainsFunc(c.made, func(m desired.Change) bool { return m.Kind == desired.OfUser && m.Name == user })
 	switch {

@@ -264,6 +264,9 @@ func printStepsAfterRestore(e *command.Env, r *restore.Restore, o restore.Option
 			"Take one now:")
 		e.PrintLine("  stele backup create after-restore-%x", r.Topics[0].ID[:4]) // the random ID makes the name unique
 	}
+	for _, user := range slices.Compact(r.FirstPasswordsReplaced) {
+		e.PrintLine("From now on, %s logs in with the password that it last had in the old cluster.", user)
+	}
 	if r.StateAdvice != "" {
 		e.PrintLine("%s", r.StateAdvice)
 	}

@@ -43,12 +43,8 @@ func (c *cluster) prepare() error {
 		if err := c.prepareSecrets(); err != nil {
 			return err
 		}
-		security, err := provision.SecuritySettings(c.secrets.Passwords)
-		if err != nil {
-			return err
-		}
 		listener = provision.ClientListener
-		extra = "delegation.token.secret.key=" + c.secrets.TokenKey + "\n" + security
+		extra = "delegation.token.secret.key=" + c.secrets.TokenKey + "\n" + provision.SecuritySettings(c.secrets.Passwords)
 	}
 	var voters []string
 	for _, n := range c.nodes {

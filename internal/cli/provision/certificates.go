@@ -51,6 +51,17 @@ func NewAuthority(name string, now time.Time) (*Authority, error) {
 	return &Authority{chain: []*x509.Certificate{root}, key: key}, nil
 }
 
+// newAuthorityFiles generates a CA, and returns it with the files for its certificate and its key.
+func newAuthorityFiles(name, certificateFile, keyFile string, now time.Time) (*Authority, []file, error) {
+	// Clients look for an issuer by its name, so two CAs that are trusted at the same time must have different names.
+	ca, err := NewAuthority(name+" "+now.UTC().Format("20060102T150405.000"), now)
+	if err != nil {
+		return nil, nil, err
+	}
+	key, err := encodeKey(ca.key)
+	return ca, []file{{certificateFile, ca.Certificates(), public}, {keyFile, key, secret}}, err
+}
+
 // loadAuthority reads a CA from PEM files. keyFile may be empty.
 func loadAuthority(certificateFile, keyFile string) (*Authority, error) {
 	text, err := os.ReadFile(certificateFile)
@@ -112,10 +123,54 @@ func (a *Authority) limit(until time.Time) time.Time {
 // KeyStore returns a PEM key store with key and a new server certificate for hosts, which are names or IP addresses. It
 // fails if a client that trusts the CA would reject that certificate now.
 func (a *Authority) KeyStore(key crypto.Signer, commonName string, hosts []string, now, until time.Time) (string, error) {
+	return a.issue(key, commonName, hosts, now, until, x509.ExtKeyUsageServerAuth)
+}
+
+// loginStore returns a PEM key store with a new key, with which a node both serves and logs in to the other nodes. It lasts as
+// long as the CA: no browser limits its validity, and a node that cannot log in would stop the cluster.
+func (a *Authority) loginStore(hosts []string, now time.Time) (string, error) {
+	key, err := NewKey()
+	if err != nil {
+		return "", err
+	}
+	return a.issue(key, loginName, hosts, now, now.Add(AuthorityValidity), x509.ExtKeyUsageServerAuth,
+		x509.ExtKeyUsageClientAuth)
+}
+
+// forBrowsers returns another certificate of a generated CA, in PEM format. It has the same name and key, but is valid only for
+// the servers at hosts (RFC 5280, section 4.2.1.10). So whoever has the key cannot pose as any other web site to a browser that
+// trusts this certificate. Clients keep the unlimited certificate, which is also valid for the nodes that are added later.
+func (a *Authority) forBrowsers(hosts []string) (string, error) {
+	root := a.chain[0]
+	template := &x509.Certificate{
+		RawSubject: root.RawSubject, SubjectKeyId: root.SubjectKeyId, NotBefore: root.NotBefore, NotAfter: root.NotAfter,
+		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}, PermittedDNSDomainsCritical: true,
+	}
+	names, addresses := namesAndAddresses(hosts)
+	// An empty list would permit everything of its type. No site has the name "invalid", or the address 0.0.0.0.
+	template.PermittedDNSDomains = append(names, "invalid")
+	for _, ip := range append(addresses, net.IPv4zero) {
+		if v4 := ip.To4(); v4 != nil {
+			ip = v4
+		}
+		bits := 8 * len(ip)
+		template.PermittedIPRanges = append(template.PermittedIPRanges, &net.IPNet{IP: ip, Mask: net.CIDRMask(bits, bits)})
+	}
+	limited, err := sign(template, template, a.key.Public(), a.key)
+	if err != nil {
+		return "", fmt.Errorf("cannot limit the CA to the nodes' names: %w", err)
+	}
+	return encodePEM("CERTIFICATE", limited.Raw), nil
+}
+
+func (a *Authority) issue(
+	key crypto.Signer, commonName string, hosts []string, now, until time.Time, usages ...x509.ExtKeyUsage,
+) (string, error) {
 	issuer := a.chain[0]
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: commonName}, NotBefore: now.Add(-clockTolerance), NotAfter: a.limit(until),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: usages,
 	}
 	template.DNSNames, template.IPAddresses = namesAndAddresses(hosts)
 	leaf, err := sign(template, issuer, key.Public(), a.key)

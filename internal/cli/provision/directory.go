@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -17,23 +18,59 @@ import (
 
 // directory is an existing cluster directory.
 type directory struct {
-	ca            *Authority
-	nodes         []Node // at least one, sorted by ID
-	firstSettings string // the text of the first node's file
+	dir           string
+	ca            *Authority // nil until loadCA
+	nodes         []Node     // at least one, sorted by ID
+	firstSettings string     // the text of the first node's file
 }
 
 var nodeDirName = regexp.MustCompile(`^node-\d+$`)
 
+func (d *directory) path(names ...string) string {
+	return filepath.Join(d.dir, filepath.Join(names...))
+}
+
+func (d *directory) has(name string) bool {
+	_, err := os.Stat(d.path(name))
+	return err == nil
+}
+
+// openDirectory reads a directory with its CA, for an operation other than a Rotation.
 func openDirectory(dir, caKey string) (*directory, error) {
+	d, err := readDirectory(dir)
+	if err != nil {
+		return nil, err
+	}
+	if d.has(rotationFile) {
+		return nil, fmt.Errorf("the keys in %s are being replaced; first run `stele init rotate` again, until it has finished", dir)
+	}
+	return d, d.loadCA(caKey)
+}
+
+// loadCA sets d.ca. caKey names the key of a user's CA, or is empty.
+func (d *directory) loadCA(caKey string) (err error) {
+	if caKey == "" && d.has(caKeyFile) {
+		caKey = d.path(caKeyFile)
+	}
+	d.ca, err = loadAuthority(d.path(CAFile), caKey)
+	return err
+}
+
+// limitForBrowsers adds BrowserCAFile for these nodes to changed, if the CA was generated.
+func (d *directory) limitForBrowsers(changed map[string]string, nodes []Node) (err error) {
+	if d.has(caKeyFile) {
+		changed[d.path(BrowserCAFile)], err = d.ca.forBrowsers(certifiedHosts(d.dir, nodes))
+	}
+	return err
+}
+
+func readDirectory(dir string) (*directory, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	d := &directory{}
+	d := &directory{dir: dir}
 	for _, entry := range entries {
-		if entry.Name() == caKeyFile && caKey == "" {
-			caKey = filepath.Join(dir, caKeyFile)
-		}
 		if !nodeDirName.MatchString(entry.Name()) {
 			continue
 		}
@@ -48,20 +85,16 @@ func openDirectory(dir, caKey string) (*directory, error) {
 	}
 	slices.SortFunc(d.nodes, func(a, b Node) int { return a.ID - b.ID })
 	d.firstSettings, err = readText(filepath.Join(dir, d.nodes[0].Dir(), SettingsFile))
-	if err != nil {
-		return nil, err
-	}
-	d.ca, err = loadAuthority(filepath.Join(dir, CAFile), caKey)
 	return d, err
 }
 
 // Describe returns the ID of the cluster of a directory, and its nodes in the order of their IDs.
 func Describe(dir string) (clusterID string, nodes []Node, err error) {
-	d, err := openDirectory(dir, "")
+	d, err := readDirectory(dir)
 	if err != nil {
 		return "", nil, err
 	}
-	return valuesOf(d.firstSettings)["cluster.id"], d.nodes, nil
+	return d.ClusterID(), d.nodes, nil
 }
 
 // hasOneVoter goes by the settings and not by the directories, some of which the user may have moved to their machines.
@@ -86,8 +119,16 @@ func readNode(nodeDir string) (Node, error) {
 	if err != nil {
 		return Node{}, fmt.Errorf("%s: advertised.listeners: %w", path, err)
 	}
+	for _, voter := range config.SplitList(values["controller.quorum.voters"]) {
+		if address, isOwn := strings.CutPrefix(voter, fmt.Sprint(n.ID, "@")); isOwn {
+			n.voterHost, _, _ = net.SplitHostPort(address) // the node reports a malformed address
+		}
+	}
+	n.hasNoBrokersListener = true
 	for _, l := range listeners {
 		switch l.Name {
+		case brokersListener:
+			n.hasNoBrokersListener, n.brokersHost = false, l.Host
 		case ClientListener:
 			n.Address = Address{l.Host, int(l.Port)}
 		case publicListener:

@@ -60,7 +60,7 @@ check_host() {
 
 install_over_ssh() {
 	# Two connections, because sudo may need the standard input of the second to ask for a password.
-	copy=$(tar -cf - install.sh server.properties node.pem ca.pem |
+	copy=$(tar -cf - install.sh server.properties $stores |
 		ssh "$1" 'copy=$(mktemp -d) && tar -xmof - -C "$copy" && echo "$copy"') || fail "cannot copy the files to $1"
 	copy=$(echo "$copy" | tail -n 1) # a login script may have printed something first
 	terminal=-T
@@ -148,6 +148,10 @@ esac
 cd "$(dirname "$0")"
 grep -q 'BEGIN CERTIFICATE-' node.pem ||
 	fail "$PWD/node.pem has no certificate: have your CA sign node.csr, and append the certificate to node.pem"
+# The CAs come first, because a running node rejects a certificate that it does not trust. Nodes that log in with a password, as
+# in release 0.1.0, have no login.pem.
+stores="ca.pem node.pem"
+if [ -e login.pem ]; then stores="login-ca.pem login.pem $stores"; fi
 if [ $# = 1 ]; then
 	check_host "${1#*@}"
 	install_over_ssh "$1"
@@ -169,8 +173,7 @@ was_running=false
 if systemctl is-active --quiet stele; then was_running=true; fi
 
 check_machine
-put ca.pem /etc/stele/ca.pem
-put node.pem /etc/stele/node.pem
+for store in $stores; do put "$store" "/etc/stele/$store"; done
 install_settings
 systemctl enable --quiet --now stele
 sync -f /etc/stele # so that the node also returns after a power failure right now

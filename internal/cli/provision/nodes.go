@@ -9,14 +9,17 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/stelelog/stele/internal/admin"
 )
 
-// A node's other ports follow from its client port: 9092 gives 9093, 9094 and 9644.
+// A node's other ports follow from its client port: 9092 gives 9093, 9094, 9095 and 9644.
 const (
 	defaultPort          = 9092
 	controllerPortOffset = 1
 	publicPortOffset     = 2
-	httpPortOffset       = 552
+	brokersPortOffset    = 3
+	httpPortOffset       = admin.HTTPPortOffset
 )
 
 // redundancy is the number of voters and of replicas in a cluster of several nodes. It tolerates the loss of one node.
@@ -78,6 +81,11 @@ type Node struct {
 	Rack   string  `json:"rack,omitempty"`
 	// Voter is set if the node is a controller as well as a broker.
 	Voter bool `json:"voter"`
+
+	// hasNoBrokersListener is set in a directory of release 0.1.0, whose nodes log in with a password on the client listener.
+	hasNoBrokersListener bool
+	// brokersHost and voterHost are the hosts at which the other nodes reach this one. They are empty before its settings exist.
+	brokersHost, voterHost string
 }
 
 // Dir returns the name of the node's directory.
@@ -88,6 +96,9 @@ func (n Node) HasPublicName() bool { return n.Public.Host != "" }
 
 // PublicPort returns the port on which the node listens for the clients of its public name.
 func (n Node) PublicPort() int { return n.Address.Port + publicPortOffset }
+
+// BrokersAddress returns the address at which the other nodes replicate from this one.
+func (n Node) BrokersAddress() Address { return n.Address.plus(brokersPortOffset) }
 
 // ConsoleURL returns the address of the node's console.
 func (n Node) ConsoleURL() string { return "https://" + n.Address.plus(httpPortOffset).String() }
@@ -102,23 +113,41 @@ func (n Node) hosts() []string {
 	return []string{n.Address.Host}
 }
 
+// loginHosts returns the names and IP addresses that the certificate in the node's loginFile needs.
+func (n Node) loginHosts() []string {
+	return slices.DeleteFunc([]string{n.Address.Host, n.brokersHost, n.voterHost}, func(host string) bool { return host == "" })
+}
+
 // addresses returns all addresses that must lead to this node and to no other.
 func (n Node) addresses() []Address {
 	all := []Address{n.Address, n.Address.plus(controllerPortOffset), n.Address.plus(httpPortOffset)}
+	if !n.hasNoBrokersListener {
+		all = append(all, n.BrokersAddress())
+	}
 	if n.HasPublicName() {
 		all = append(all, n.Address.plus(publicPortOffset), n.Public)
 	}
 	return slices.Compact(all) // the public name may be the node's own host
 }
 
+// bound returns the address of the node's client listener on its machine. A machine may not own the address by which others reach
+// it, or may resolve its own name to loopback. So a node listens on all addresses, unless it is meant only for its own machine.
+func (n Node) bound() Address {
+	if n.Address.IsLoopback() {
+		return n.Address
+	}
+	return Address{Port: n.Address.Port}
+}
+
+// brokersEntries returns what the listener between the brokers adds to listeners and to advertised.listeners.
+func (n Node) brokersEntries() (listener, advertised string) {
+	const start = "," + brokersListener + "://"
+	return start + n.bound().plus(brokersPortOffset).String(), start + n.BrokersAddress().String()
+}
+
 // ownSettings returns the settings in which the nodes of a cluster differ.
 func (n Node) ownSettings() map[string]string {
-	// A machine may not own the address by which others reach it, or may resolve its own name to loopback. So a node listens on
-	// all addresses, unless it is meant only for its own machine.
-	bound := Address{Port: n.Address.Port}
-	if n.Address.IsLoopback() {
-		bound = n.Address
-	}
+	bound := n.bound()
 	roles := "broker"
 	listeners := ClientListener + "://" + bound.String()
 	advertised := ClientListener + "://" + n.Address.String()
@@ -129,6 +158,11 @@ func (n Node) ownSettings() map[string]string {
 	if n.HasPublicName() {
 		listeners += "," + publicListener + "://" + bound.plus(publicPortOffset).String()
 		advertised += "," + publicListener + "://" + n.Public.String()
+	}
+	if !n.hasNoBrokersListener {
+		listener, advertisedListener := n.brokersEntries()
+		listeners += listener
+		advertised += advertisedListener
 	}
 	settings := map[string]string{
 		"node.id": strconv.Itoa(n.ID), "process.roles": roles, "listeners": listeners, "advertised.listeners": advertised,
@@ -176,6 +210,7 @@ func (p Placement) extend(existing []Node) ([]Node, error) {
 		n := Node{ID: 1, Address: address}
 		if len(nodes) > 0 {
 			n.ID = nodes[len(nodes)-1].ID + 1
+			n.hasNoBrokersListener = nodes[0].hasNoBrokersListener
 		}
 		if len(p.Racks) > 0 {
 			n.Rack = strings.TrimSpace(p.Racks[i])
@@ -228,7 +263,7 @@ func unusedAddress(taken Address, n Node, nodes []Node) Address {
 	for _, other := range nodes {
 		used = append(used, other.addresses()...)
 	}
-	given, offsets := n.Address, []int{0, controllerPortOffset, publicPortOffset, httpPortOffset}
+	given, offsets := n.Address, []int{0, controllerPortOffset, publicPortOffset, brokersPortOffset, httpPortOffset}
 	if taken == n.Public {
 		given, offsets = n.Public, []int{0}
 	}

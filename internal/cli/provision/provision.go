@@ -4,8 +4,8 @@
 // A cluster directory has the CA, the administrator's credentials, and a directory node-N for each node. The nodes' settings
 // are its only record of the cluster, so what a user edits there also applies to nodes that are added later.
 //
-// Each operation validates everything before it writes. No operation replaces a private key, and neither the CA's key nor the
-// administrator's password is in a node's directory.
+// Each operation validates everything before it writes. Only a Rotation replaces a private key. No CA's key is in a node's
+// directory, and neither is the administrator's password.
 //
 // Start reading at Create.
 package provision
@@ -33,7 +33,9 @@ const (
 	AdminFile         = "admin.properties"
 	AdminPasswordFile = "admin.password"
 	ClusterFile       = "cluster.yaml"
+	BrowserCAFile     = "browser-ca.pem"
 	caKeyFile         = "ca.key"
+	loginCAKeyFile    = "login-ca.key"
 
 	SettingsFile = "server.properties"
 	InstallFile  = "install.sh"
@@ -92,6 +94,17 @@ func Create(dir string, o Options, now time.Time) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
+	loginCA, loginCAFiles, err := newAuthorityFiles("Stele nodes "+clusterID, loginCAFile, loginCAKeyFile, now)
+	if err != nil {
+		return Result{}, err
+	}
+	if o.CACertificate == "" {
+		limited, err := ca.forBrowsers(certifiedHosts(dir, nodes))
+		if err != nil {
+			return Result{}, err
+		}
+		files = append(files, file{BrowserCAFile, limited, public})
+	}
 	adminPassword := rand.Text()
 	settings, err := o.sharedSettings(clusterID, clusterNameOf(dir), nodes, adminPassword)
 	if err != nil {
@@ -100,15 +113,12 @@ func Create(dir string, o Options, now time.Time) (Result, error) {
 	if err := checkSettings(withSettings(settings, nodes[0].ownSettings()), len(nodes)); err != nil {
 		return Result{}, OptionError{err}
 	}
-	ofNodes, err := nodeFiles(nodes, settings, ca, now)
+	ofNodes, err := nodeFiles(nodes, settings, ca, loginCA, now)
 	if err != nil {
 		return Result{}, err
 	}
-	admin := ClientSettings(bootstrapServers(nodes), AdminUser, adminPassword)
-	admin["ssl.truststore.certificates"] = ca.Certificates() // and no path, so that the file works wherever it is copied
 	files = append(files,
-		file{CAFile, ca.Certificates(), public},
-		file{AdminFile, properties.Format(admin), secret},
+		file{AdminFile, adminFileText(nodes, adminPassword, ca.Certificates()), secret},
 		file{AdminPasswordFile, adminPassword + "\n", secret},
 		file{ClusterFile, exampleClusterFile, public},
 		file{".gitignore", gitIgnore, public})
@@ -119,24 +129,40 @@ func Create(dir string, o Options, now time.Time) (Result, error) {
 		result.Warnings = append(result.Warnings, fmt.Sprintf("the backup directory %s must exist before the nodes start, and "+
 			"all nodes must share it and be able to write to it, as with an NFS mount", path))
 	}
-	return result, createAll(dir, slices.Concat(files, ofNodes))
+	return result, createAll(dir, slices.Concat(files, loginCAFiles, ofNodes))
 }
 
-// authority returns the CA of a new cluster, and the file for its key if it is generated. A user's key is not copied.
+// adminFileText returns the text of AdminFile. It has the CAs and no path, so that the file works wherever it is copied.
+func adminFileText(nodes []Node, password, trusted string) string {
+	admin := ClientSettings(bootstrapServers(nodes), AdminUser, password)
+	admin["ssl.truststore.certificates"] = trusted
+	return properties.Format(admin)
+}
+
+// authority returns the CA of a new cluster, with its files. A user's key is not copied.
 func (o Options) authority(clusterID string, now time.Time) (*Authority, []file, error) {
 	if o.CACertificate != "" {
 		ca, err := loadAuthority(o.CACertificate, o.CAKey)
-		return ca, nil, err
+		if err != nil {
+			return nil, nil, err
+		}
+		return ca, []file{{CAFile, ca.Certificates(), public}}, nil
 	}
 	if o.CAKey != "" {
 		return nil, nil, OptionError{errors.New("--ca-key needs --ca-cert, the certificate of that CA")}
 	}
-	ca, err := NewAuthority("Stele CA "+clusterID, now)
-	if err != nil {
-		return nil, nil, err
+	return newAuthorityFiles("Stele CA "+clusterID, CAFile, caKeyFile, now)
+}
+
+// certifiedHosts returns the names and addresses in the certificates of some nodes, which need not have been written yet.
+func certifiedHosts(dir string, nodes []Node) (hosts []string) {
+	for _, n := range nodes {
+		// A running node rejects a certificate that drops a name, so a certificate also keeps the former names of its node.
+		text, _ := os.ReadFile(filepath.Join(dir, n.Dir(), KeyStoreFile))
+		_, formerHosts, _ := parseKeyStore(text)
+		hosts = slices.Concat(hosts, formerHosts, n.hosts())
 	}
-	key, err := encodeKey(ca.key)
-	return ca, []file{{caKeyFile, key, secret}}, err
+	return hosts
 }
 
 // clusterNameOf returns the name of a cluster's directory, such as "production", or "" if a cluster cannot have that name.
@@ -169,8 +195,9 @@ func (o Options) sharedSettings(clusterID, clusterName string, nodes []Node, adm
 		}
 		values[name] = value
 	}
-	security, err := SecuritySettings(map[string]string{NodeUser: rand.Text(), AdminUser: adminPassword})
-	return withSettings(text+security, values), err
+	text += SecuritySettings(map[string]string{AdminUser: adminPassword})
+	// The users in --set super.users must not replace the nodes.
+	return acceptingCertificates(withSettings(presentingCertificates(text), values)), nil
 }
 
 // checkSettings returns an error if a node would reject or ignore one of the settings in text, or if they need more nodes.
@@ -212,8 +239,9 @@ func checkReplicaCounts(settings *config.Broker, nodeCount int) error {
 	return nil
 }
 
-// nodeFiles returns the contents of the directories of new nodes. settings is the text of any node's file.
-func nodeFiles(nodes []Node, settings string, ca *Authority, now time.Time) (files []file, err error) {
+// nodeFiles returns the contents of the directories of new nodes. settings is the text of any node's file. loginCA is nil
+// if the nodes log in with a password.
+func nodeFiles(nodes []Node, settings string, ca, loginCA *Authority, now time.Time) (files []file, err error) {
 	for _, n := range nodes {
 		own, err := keyFiles(n, ca, now)
 		if err != nil {
@@ -223,6 +251,13 @@ func nodeFiles(nodes []Node, settings string, ca *Authority, now time.Time) (fil
 			file{SettingsFile, withSettings(settings, n.ownSettings()), secret},
 			file{CAFile, ca.Certificates(), public},
 			file{InstallFile, installScript, executable})
+		if loginCA != nil {
+			store, err := loginCA.loginStore(n.loginHosts(), now)
+			if err != nil {
+				return nil, err
+			}
+			own = append(own, file{loginFile, store, secret}, file{loginCAFile, loginCA.Certificates(), public})
+		}
 		for _, f := range own {
 			f.name = filepath.Join(n.Dir(), f.name)
 			files = append(files, f)
@@ -305,8 +340,17 @@ func Add(dir string, p Placement, caKey string, now time.Time) (Result, error) {
 		changed[filepath.Join(dir, nodes[0].Dir(), SettingsFile)] = settings
 		result.GrownFrom = &nodes[0]
 	}
-	files, err := nodeFiles(added, settings, d.ca, now)
+	var loginCA *Authority
+	if !nodes[0].hasNoBrokersListener {
+		if loginCA, err = loadAuthority(d.path(loginCAFile), d.path(loginCAKeyFile)); err != nil {
+			return Result{}, err
+		}
+	}
+	files, err := nodeFiles(added, settings, d.ca, loginCA, now)
 	if err != nil {
+		return Result{}, err
+	}
+	if err := d.limitForBrowsers(changed, nodes); err != nil {
 		return Result{}, err
 	}
 	if err := createAll(dir, files); err != nil {
@@ -342,6 +386,9 @@ func Renew(dir, caKey string, now time.Time) (Result, error) {
 		if err != nil {
 			return Result{}, err
 		}
+	}
+	if err := errors.Join(d.limitForBrowsers(changed, d.nodes), d.addLogins(changed, true, now)); err != nil {
+		return Result{}, err
 	}
 	return newResult(dir, d.nodes, d.ca, now), replaceAll(changed)
 }

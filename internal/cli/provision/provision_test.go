@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -83,7 +84,8 @@ func TestSecretsArePrivateAndTheNodesGetOnlyTheirOwn(t *testing.T) {
 	files := contents(t, dir)
 	password := strings.TrimSpace(files[AdminPasswordFile])
 	for name, text := range files {
-		hasAdminSecret := strings.Contains(text, password) || strings.Contains(text, files[caKeyFile])
+		hasAdminSecret := strings.Contains(text, password) || strings.Contains(text, files[caKeyFile]) ||
+			strings.Contains(text, files[loginCAKeyFile])
 		if hasAdminSecret && strings.HasPrefix(name, "node-") {
 			t.Errorf("%s has the CA's key or the administrator's password, want neither on a node", name)
 		}
@@ -153,7 +155,7 @@ func TestAnAddedNodeHasTheEditedSettingsOfTheFirst(t *testing.T) {
 	check(t, os.WriteFile(filepath.Join(dir, first), []byte(edited), 0o600))
 	_, err := Add(dir, on("d"), "", time.Now())
 	check(t, err)
-	wantSettings(t, dir, "node-4", "node.id=4", "process.roles=broker", "listeners=SASL_SSL://:9092", "num.partitions=7")
+	wantSettings(t, dir, "node-4", "node.id=4", "process.roles=broker", "listeners=SASL_SSL://:9092,BROKERS://:9095", "num.partitions=7")
 	if _, err := Add(dir, on("d"), "", time.Now()); err == nil {
 		t.Error("the same host was added twice, want an error")
 	}
@@ -176,7 +178,7 @@ func TestARenewalChangesOnlyTheCertificate(t *testing.T) {
 		_, err := withOldKey.Leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: host, CurrentTime: afterExpiry})
 		check(t, err)
 	}
-	after[store] = before[store]
+	after[store], after[BrowserCAFile] = before[store], before[BrowserCAFile]
 	if !maps.Equal(before, after) {
 		t.Error("want all other files unchanged")
 	}
@@ -186,8 +188,9 @@ func TestTheKeyOfAUsersCAIsNotCopied(t *testing.T) {
 	o := ownCA(t, func(*x509.Certificate) {})
 	dir := create(t, o)
 	for name, text := range contents(t, dir) {
-		if filepath.Base(name) != KeyStoreFile && strings.Contains(text, "PRIVATE KEY") {
-			t.Errorf("%s has a key, want only the node's key", name)
+		isGenerated := slices.Contains([]string{KeyStoreFile, loginFile, loginCAKeyFile}, filepath.Base(name))
+		if !isGenerated && strings.Contains(text, "PRIVATE KEY") {
+			t.Errorf("%s has a key, want only those of the nodes and their logins", name)
 		}
 	}
 	if _, err := Renew(dir, "", time.Now()); err == nil || !strings.Contains(err.Error(), "--ca-key") {

@@ -1,42 +1,50 @@
 package provision
 
 import (
-	"crypto/pbkdf2"
 	"crypto/rand"
-	"crypto/sha512"
 	"encoding/base64"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/cli/properties"
+	"github.com/stelelog/stele/internal/security/authn"
 )
 
 const (
-	// NodeUser is the super user with which the nodes log in to each other.
+	// NodeUser is the super user with which nodes log in to each other by password, as in release 0.1.0.
 	NodeUser = "node"
 	// AdminUser is the super user for people.
 	AdminUser = "admin"
-	// Mechanism is the SASL mechanism of every listener.
+	// Mechanism is the SASL mechanism of every listener that takes passwords.
 	Mechanism = "SCRAM-SHA-512"
 
-	// ClientListener is the name of the listener for applications and for replication.
+	// ClientListener is the name of the listener for applications.
 	ClientListener     = "SASL_SSL"
 	controllerListener = "CONTROLLER"
 	publicListener     = "PUBLIC"
+	brokersListener    = "BROKERS"
 
 	// CAFile has the trusted certificates. It is beside a node's settings.
 	CAFile = "ca.pem"
 	// KeyStoreFile has a node's key and certificate. It is beside the node's settings.
 	KeyStoreFile = "node.pem"
+	// loginFile has the key and the certificate with which a node logs in to the other nodes, and loginCAFile their CA.
+	loginFile   = "login.pem"
+	loginCAFile = "login-ca.pem"
+	// loginName is the common name in every loginFile, and LoginUser the user that results from it.
+	loginName = "stele-node"
+	LoginUser = "CN=" + loginName
 
 	scramIterations = 4096
 )
 
 // clusterSettings begins each node's file. withSettings fills in the empty values.
-const clusterSettings = `# The settings of one node, with Apache Kafka's names. They contain a password. The node reads them when it starts.
+const clusterSettings = `# The settings of one node, with Apache Kafka's names. Keep them secret. The node reads them when it starts.
 cluster.id=
 cluster.name=
 node.id=
@@ -78,37 +86,89 @@ ssl.keystore.location=${config.dir}/node.pem
 ssl.truststore.type=PEM
 ssl.truststore.location=${config.dir}/ca.pem
 
-# Every connection needs a password. The nodes log in to each other as the user "node".
+` + passwordsComment + `
 sasl.enabled.mechanisms=SCRAM-SHA-512
-sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512
-sasl.mechanism.controller.protocol=SCRAM-SHA-512
-sasl.jaas.config=%s
 
 # All other users may do only what an ACL allows.
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
-super.users=User:node;User:admin
+super.users=User:admin
 
 # The users of a cluster that starts with empty disks, with the hashes of their passwords.
-initial.scram.credentials=\
-  %s
+initial.scram.credentials=
+`
+
+const passwordsComment = "# Applications and people log in with a password."
+
+const certificateLoginSettings = `
+# The nodes log in to each other with a certificate from a CA of their own. It works on no listener for applications.
+controller.certificate.listener.name=BROKERS
+listener.name.brokers.ssl.client.auth=required
+listener.name.brokers.ssl.keystore.type=PEM
+listener.name.brokers.ssl.keystore.location=${config.dir}/login.pem
+listener.name.brokers.ssl.truststore.type=PEM
+listener.name.brokers.ssl.truststore.location=${config.dir}/login-ca.pem
 `
 
 // SecuritySettings returns the commented lines of a node's settings that turn on TLS, SCRAM and ACLs for the listeners
-// ClientListener and CONTROLLER. passwords has the cluster's first users, among them NodeUser and AdminUser; each password
-// consists of letters and digits. Only the password of NodeUser appears in the result.
-func SecuritySettings(passwords map[string]string) (string, error) {
-	var credentials []string
+// ClientListener and CONTROLLER. passwords has the cluster's first users, among them AdminUser; each password consists of letters
+// and digits. If NodeUser is among them, the nodes log in with its password, which is the only one that appears in the result.
+func SecuritySettings(passwords map[string]string) string {
+	text := securitySettings
 	for _, user := range slices.Sorted(maps.Keys(passwords)) {
+		text = withFirstUser(text, user, passwords[user])
+	}
+	if password, byPassword := passwords[NodeUser]; byPassword {
+		text = withSettings(text, map[string]string{
+			"sasl.mechanism.inter.broker.protocol": Mechanism, "sasl.mechanism.controller.protocol": Mechanism,
+			"sasl.jaas.config": properties.JAASConfig(Mechanism, NodeUser, password), "super.users": "User:node;User:admin",
+		})
+	}
+	return text
+}
+
+// withFirstUser returns settings in which initial.scram.credentials has the hash of a password for a user. An empty password
+// removes the user.
+func withFirstUser(text, user, password string) string {
+	const setting = "initial.scram.credentials"
+	isOfUser := func(entry string) bool { return strings.Contains(entry, "[name="+user+",") }
+	entries := slices.DeleteFunc(config.SplitPrincipals(valuesOf(text)[setting]), isOfUser)
+	if password != "" {
 		salt := []byte(rand.Text())
-		salted, err := pbkdf2.Key(sha512.New, passwords[user], salt, scramIterations, sha512.Size)
-		if err != nil {
-			return "", fmt.Errorf("cannot hash the password of %s: %w", user, err)
-		}
-		credentials = append(credentials, fmt.Sprintf("%s=[name=%s,iterations=%d,salt=%s,saltedpassword=%s]", Mechanism, user,
+		salted := authn.SaltPassword(int8(kadm.ScramSha512), password, salt, scramIterations)
+		entries = append(entries, fmt.Sprintf("%s=[name=%s,iterations=%d,salt=%s,saltedpassword=%s]", Mechanism, user,
 			scramIterations, base64.StdEncoding.EncodeToString(salt), base64.StdEncoding.EncodeToString(salted)))
 	}
-	login := properties.JAASConfig(Mechanism, NodeUser, passwords[NodeUser])
-	return fmt.Sprintf(securitySettings, login, strings.Join(credentials, ";\\\n  ")), nil
+	return withSettings(text, map[string]string{setting: strings.Join(entries, ";")})
+}
+
+// The next three functions lead from logins by password to logins by certificate. In a running cluster, every node must have the
+// result of one function before the first node gets that of the next.
+
+// acceptingCertificates returns settings with which a node also accepts certificates. The caller adds the listener's addresses.
+func acceptingCertificates(text string) string {
+	values := valuesOf(text)
+	return withSettings(text, map[string]string{
+		"listener.security.protocol.map": values["listener.security.protocol.map"] + "," + brokersListener + ":SSL",
+		"super.users":                    strings.TrimSuffix(values["super.users"], ";") + ";User:" + LoginUser,
+	}) + certificateLoginSettings
+}
+
+// presentingCertificates returns settings with which a node logs in with its certificate.
+func presentingCertificates(text string) string {
+	return withSettings(text, map[string]string{"inter.broker.listener.name": brokersListener})
+}
+
+// withoutNodePassword returns settings in which NodeUser has no password and no rights.
+func withoutNodePassword(text string) string {
+	superUsers := slices.DeleteFunc(config.SplitPrincipals(valuesOf(text)["super.users"]),
+		func(principal string) bool { return principal == "User:"+NodeUser })
+	text = withSettings(text, map[string]string{"super.users": strings.Join(superUsers, ";")})
+	text = strings.Replace(text, `# Every connection needs a password. The nodes log in to each other as the user "node".`,
+		passwordsComment, 1)
+	text = withFirstUser(text, NodeUser, "")
+	return editSettings(text, func(name string) (line string, isEdited bool) {
+		return "", name == "sasl.jaas.config" || strings.HasPrefix(name, "sasl.mechanism.")
+	})
 }
 
 // ClientSettings returns the properties with which a Java client or the command line logs in. The caller adds the CA, as
@@ -123,25 +183,32 @@ func ClientSettings(bootstrapServers, user, password string) map[string]string {
 // withSettings returns the text of a properties file with other values. It keeps the comments and the other settings, which
 // the user may have edited, and appends the settings that the file lacks.
 func withSettings(text string, settings map[string]string) string {
-	lines := strings.Split(strings.TrimRight(text, "\n"), "\n")
 	missing := maps.Clone(settings)
-	// Backwards, because replacing a value of several lines changes the numbers of the later lines.
-	for _, p := range slices.Backward(config.ParseProperties(text)) {
-		value, isReplaced := settings[p.Key]
-		if !isReplaced {
-			continue
-		}
-		delete(missing, p.Key)
-		first, end := p.Line-1, p.Line
-		for end < len(lines) && strings.HasSuffix(lines[end-1], `\`) {
-			end++
-		}
-		line := properties.Format(map[string]string{p.Key: value})
-		lines = slices.Replace(lines, first, end, strings.TrimSuffix(line, "\n"))
-	}
-	text = strings.Join(lines, "\n") + "\n"
+	text = editSettings(text, func(name string) (line string, isEdited bool) {
+		value, isReplaced := settings[name]
+		delete(missing, name)
+		return properties.Format(map[string]string{name: value}), isReplaced
+	})
 	if len(missing) > 0 {
 		text += "\n" + properties.Format(missing)
 	}
 	return text
+}
+
+// editSettings replaces the lines of some settings. edit returns the new line with its line break, or "" to remove the setting.
+func editSettings(text string, edit func(name string) (line string, isEdited bool)) string {
+	lines := slices.Collect(strings.Lines(strings.TrimRight(text, "\n") + "\n"))
+	// Backwards, because replacing a value of several lines changes the numbers of the later lines.
+	for _, p := range slices.Backward(config.ParseProperties(text)) {
+		line, isEdited := edit(p.Key)
+		if !isEdited {
+			continue
+		}
+		first, end := p.Line-1, p.Line
+		for end < len(lines) && strings.HasSuffix(lines[end-1], "\\\n") {
+			end++
+		}
+		lines = slices.Replace(lines, first, end, line)
+	}
+	return strings.Join(lines, "")
 }

@@ -33,10 +33,10 @@ denies what no ACL allows. With three or more nodes, it stores each record three
 acknowledges a write only after at least two nodes have synced it to disk.
 
 The command itself contacts no machine, and never overwrites a key. Keep the directory secret, and keep a
-copy: it also adds nodes, renews certificates, and starts the empty cluster for a restore.
+copy: it also adds nodes, replaces keys, and starts the empty cluster for a restore.
 
-A node uses port 9092 for clients, 9093 for the controller, 9094 for a public name, and 9644 for the
-console. HOST:PORT moves all four by the same amount.`,
+A node uses port 9092 for clients, 9093 for the controller, 9094 for a public name, 9095 for
+replication, and 9644 for the console. HOST:PORT moves all five by the same amount.`,
 		Example: `  stele init --nodes node1,node2,node3 --dir production
   stele init --nodes 10.0.1.5,10.0.2.5,10.0.3.5 --racks a,b,c --backup-url s3://my-bucket/stele
   stele init --nodes 10.0.0.1 --public-names kafka.example.com --ca-cert ca.pem --ca-key ca.key
@@ -55,7 +55,8 @@ console. HOST:PORT moves all four by the same amount.`,
 	flags.StringVar(&o.CACertificate, "ca-cert", "",
 		"PEM file with your own CA and its issuers; without --ca-key, the nodes get signing requests")
 	flags.StringArrayVarP(&o.Set, "set", "s", nil, "setting name=value of every node; may be repeated")
-	cmd.AddCommand(newInitAdd(e, &dir, &o.CAKey), newInitRenew(e, &dir, &o.CAKey), newInitRestart(e, &dir))
+	cmd.AddCommand(newInitAdd(e, &dir, &o.CAKey), newInitRenew(e, &dir, &o.CAKey), newInitRestart(e, &dir),
+		newInitRotate(e, &dir, &o.CAKey))
 	return cmd
 }
 

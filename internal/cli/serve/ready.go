@@ -1,16 +1,13 @@
 package serve
 
 import (
-	"crypto/tls"
 	"fmt"
-	"io"
 	"net"
-	"net/http"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/cli/command"
 )
@@ -46,7 +43,7 @@ check. To check the whole cluster, use stele doctor.`,
 			if inSync {
 				url += "/in-sync"
 			}
-			if err := probe(cmd, url); err != nil {
+			if err := admin.ProbeReadiness(cmd.Context(), url); err != nil {
 				return fmt.Errorf("the node is not ready: %w", err)
 			}
 			return e.ShowLine(map[string]bool{"ready": true}, "ready")
@@ -55,25 +52,4 @@ check. To check the whole cluster, use stele doctor.`,
 	o.AddFlags(cmd)
 	cmd.Flags().BoolVar(&inSync, "in-sync", false, "also require that its replicas have caught up since it started")
 	return cmd
-}
-
-func probe(cmd *cobra.Command, url string) error {
-	// The certificate is for the node's public name, and the request has no credentials.
-	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{
-		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true,
-	}}
-	req, err := http.NewRequestWithContext(cmd.Context(), http.MethodGet, url, nil)
-	if err != nil {
-		return err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(resp.Body, 4<<10))
-	if err == nil && resp.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s", body)
-	}
-	return err
 }

@@ -39,7 +39,8 @@ const progressLifetime = 24 * time.Hour
 
 // restartProgress lets a rolling restart continue after an interruption.
 type restartProgress struct {
-	// Package is the SHA-256 hash of the package that is being installed, or empty. Another package needs all nodes again.
+	// Package identifies what is being installed: the SHA-256 hash of a package, a step of a rotation, or nothing. Anything else
+	// needs all nodes again.
 	Package   string            `json:"package,omitempty"`
 	Restarted map[int]time.Time `json:"restarted"` // by node ID
 }
@@ -49,6 +50,8 @@ type restartCommand struct {
 	*command.Env
 	dir, packagePath, sshUser string
 	maintenance               brokers.MaintenanceOptions
+	// newFiles, unless it is empty, names the state of the nodes' directories, which are then installed before each restart.
+	newFiles string
 }
 
 func newInitRestart(e *command.Env, dir *string) *cobra.Command {
@@ -71,12 +74,16 @@ Without --command-config or --profile, it logs in with the directory's admin.pro
 			return c.run(cmd)
 		},
 	}
+	cmd.Flags().StringVar(&c.packagePath, "package", "", "deb or rpm `file` to install on each machine")
+	c.addFlags(cmd)
+	return cmd
+}
+
+func (c *restartCommand) addFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&c.packagePath, "package", "", "deb or rpm `file` to install on each machine")
 	flags.StringVar(&c.sshUser, "ssh-user", "", "user for ssh, who is root or may use sudo (default: as ssh decides)")
 	flags.DurationVar(&c.maintenance.Wait, "wait", 30*time.Minute, "how long each node may take to be safe to stop, and to catch up")
 	flags.BoolVar(&c.maintenance.Force, "force", false, "restart a node even if that causes an outage, as for a single node")
-	return cmd
 }
 
 func (c *restartCommand) run(cmd *cobra.Command) error {
@@ -88,12 +95,22 @@ func (c *restartCommand) run(cmd *cobra.Command) error {
 		return fmt.Errorf("the nodes of %s share a machine, so they have no service of their own; follow "+
 			"docs/how-to/rolling-restart.md to restart them by hand", c.dir)
 	}
-	if c.maintenance.Wait <= 0 {
-		return command.Usagef("--wait %v: expected a positive duration", c.maintenance.Wait)
-	}
 	progress, err := c.loadProgress()
 	if err != nil {
 		return err
+	}
+	return c.withCluster(cmd, clusterID, func(ctx context.Context, client *kgo.Client) error {
+		if err := c.restartInTurn(ctx, client, nodes, progress); err != nil {
+			return err
+		}
+		return c.showRestarted(ctx, client, nodes)
+	})
+}
+
+// withCluster runs work with a client of the directory's cluster.
+func (c *restartCommand) withCluster(cmd *cobra.Command, clusterID string, work func(context.Context, *kgo.Client) error) error {
+	if c.maintenance.Wait <= 0 {
+		return command.Usagef("--wait %v: expected a positive duration", c.maintenance.Wait)
 	}
 	// The current profile may be that of another cluster.
 	if c.CommandConfig == "" && c.Profile == "" {
@@ -108,16 +125,13 @@ func (c *restartCommand) run(cmd *cobra.Command) error {
 			return fmt.Errorf("%s belongs to cluster %s, but the command has connected to cluster %s; no node was restarted",
 				c.dir, clusterID, described.ClusterID)
 		}
-		if err := c.restartInTurn(ctx, client, nodes, progress); err != nil {
-			return err
-		}
-		return c.showRestarted(ctx, client, nodes)
+		return work(ctx, client)
 	})
 }
 
 // loadProgress returns what an earlier run with the same package has finished.
 func (c *restartCommand) loadProgress() (restartProgress, error) {
-	progress := restartProgress{Restarted: map[int]time.Time{}}
+	progress := restartProgress{Package: c.newFiles, Restarted: map[int]time.Time{}}
 	if c.packagePath != "" {
 		if format := filepath.Ext(c.packagePath); format != ".deb" && format != ".rpm" {
 			return progress, command.Usagef("--package %s: expected a file that ends with .deb or .rpm", c.packagePath)
@@ -193,6 +207,16 @@ func (c *restartCommand) restartInTurn(
 // restart takes one node through its maintenance. After a failure the node stays in maintenance, so that the balancer does not
 // replace its replicas, and nobody stops a second node.
 func (c *restartCommand) restart(ctx context.Context, client *kgo.Client, n provision.Node) error {
+	if c.newFiles != "" {
+		install := exec.CommandContext(ctx, "sh", filepath.Join(c.dir, n.Dir(), provision.InstallFile), c.sshTarget(n))
+		install.Stderr = command.Unescaped(c.Err)
+		if command.IsTerminal(c.In) {
+			install.Stdin, install.Stdout = c.In, install.Stderr // so that sudo can ask for a password
+		}
+		if err := install.Run(); err != nil {
+			return fmt.Errorf("install the node's files: %w", err)
+		}
+	}
 	// Copying first also shows that ssh works, before the node gives up its partitions.
 	remoteDir, err := c.copyFiles(ctx, n)
 	if err != nil {
@@ -264,13 +288,16 @@ func (c *restartCommand) runRestartScript(ctx context.Context, n provision.Node,
 	return restarting.Run()
 }
 
+func (c *restartCommand) sshTarget(n provision.Node) string {
+	if c.sshUser != "" {
+		return c.sshUser + "@" + n.Address.Host
+	}
+	return n.Address.Host
+}
+
 // ssh returns the command that runs a script for a POSIX shell on a node's machine. terminal is the option -T or -qt.
 func (c *restartCommand) ssh(ctx context.Context, n provision.Node, terminal, script string) *exec.Cmd {
-	host := n.Address.Host
-	if c.sshUser != "" {
-		host = c.sshUser + "@" + host
-	}
-	ssh := exec.CommandContext(ctx, "ssh", terminal, host, script)
+	ssh := exec.CommandContext(ctx, "ssh", terminal, c.sshTarget(n), script)
 	ssh.Stderr = command.Unescaped(c.Err)
 	return ssh
 }

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"crypto/sha512"
 	"math"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -19,8 +20,9 @@ type Restore struct {
 	Topics map[string]extension.RestoredTopic
 	// Replaces, unless it is zero, is the ID of a topic that gives its name to the only topic in the request.
 	Replaces kafka.UUID
-	// Credentials never replace existing ones.
-	Credentials []*metadata.UserScramCredentialRecord
+	// Credentials replace only the existing ones whose StoredKey is in ReplacedKeys.
+	Credentials  []*metadata.UserScramCredentialRecord
+	ReplacedKeys [][]byte
 	// Finished has the topics whose replicas have all records of their backup.
 	Finished []kafka.UUID
 }
@@ -38,7 +40,8 @@ func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore
 		}
 		key := metadata.ScramKey{User: rec.Name, Mechanism: rec.Mechanism}
 		// A credential that was created since the backup is newer, and must not be replaced.
-		if _, exists := o.img.ScramCredentials().Get(key); !exists {
+		existing, exists := o.img.ScramCredentials().Get(key)
+		if !exists || slices.ContainsFunc(restore.ReplacedKeys, existing.Accepts) {
 			o.add(rec)
 			reply.Users = append(reply.Users, rec.Name)
 		}
@@ -148,6 +151,9 @@ func (o *op) checkStoredCredential(rec *metadata.UserScramCredentialRecord) *Err
 		size = sha512.Size
 	}
 	rightKeySize := len(rec.StoredKey) == size && len(rec.ServerKey) == size
+	if old := rec.OldPassword(); old != nil {
+		rightKeySize = rightKeySize && len(old.StoredKey) == size && len(old.ServerKey) == size
+	}
 	tooLong := len(rec.Name) > maxConfigLength || len(rec.Salt) > maxConfigLength
 	if rec.Iterations < MinScramIterations || !rightKeySize || tooLong {
 		return errorf(ErrInvalidRequest, "a restored SCRAM credential is malformed")

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"bytes"
 	"crypto/hmac"
 	"crypto/sha256"
 	"crypto/sha512"
@@ -10,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // The valid range of a SCRAM credential's iteration count.
@@ -176,6 +178,70 @@ func scramRecord(u *kmsg.AlterUserSCRAMCredentialsRequestUpsertion) *metadata.Us
 	return &metadata.UserScramCredentialRecord{Name: u.Name, Mechanism: u.Mechanism, Iterations: u.Iterations,
 		Salt:      slices.Clone(u.Salt), // a slice of the request would keep its whole frame alive
 		StoredKey: stored.Sum(nil), ServerKey: sign("Server Key")}
+}
+
+// ChangePassword is a step in the rotation of a user's password, for all of its mechanisms at once. Repeating a step changes
+// nothing.
+func (c *Controller) ChangePassword(at At, change extension.PasswordChange) Result {
+	o := c.begin(at)
+	if !o.img.HasScramUser(change.User) {
+		return failed(errorf(ErrResourceNotFound, "there is no user %s", change.User))
+	}
+	var changed []metadata.Record
+	for _, mechanism := range []int8{scramSHA256, scramSHA512} {
+		current, exists := o.img.ScramCredentials().Get(metadata.ScramKey{User: change.User, Mechanism: mechanism})
+		if !exists {
+			continue
+		}
+		next, err := rotated(current, change)
+		if err != nil {
+			return failed(err)
+		}
+		changed = append(changed, next)
+	}
+	revoked := 0
+	if !change.KeepOld {
+		// Whoever knew the old password may have created a token with it.
+		revoked = o.revokeTokens(map[string]bool{userPrincipal + ":" + change.User: true})
+	}
+	o.add(changed...)
+	result := o.boundedResult(AlterScramReply{})
+	if revoked > 0 {
+		result.Atomic = false // as in AlterUserScramCredentials
+	}
+	return result
+}
+
+// rotated returns the credential that follows current.
+func rotated(
+	current *metadata.UserScramCredentialRecord, change extension.PasswordChange,
+) (*metadata.UserScramCredentialRecord, *Error) {
+	next := current
+	if len(change.New) > 0 {
+		fits := func(p extension.SaltedPassword) bool {
+			return p.Mechanism == current.Mechanism && bytes.Equal(p.Salt, current.Salt) && len(p.Salted) > 0
+		}
+		at := slices.IndexFunc(change.New, fits)
+		if at < 0 {
+			return nil, errorf(ErrUnacceptableCredential, "the password of %s has just been changed by somebody else; try again",
+				change.User)
+		}
+		next = scramRecord(&kmsg.AlterUserSCRAMCredentialsRequestUpsertion{
+			Name: current.Name, Mechanism: current.Mechanism, Iterations: current.Iterations, Salt: current.Salt,
+			SaltedPassword: change.New[at].Salted,
+		})
+	}
+	switch {
+	case !change.KeepOld:
+		return next.WithRotation(metadata.Rotation{}), nil
+	case bytes.Equal(next.StoredKey, current.StoredKey):
+		return current, nil
+	case current.OldPassword() != nil:
+		// A third password would lock out the clients of the first.
+		return nil, errorf(ErrUnacceptableCredential, "%s already has two passwords; first run `stele user finish-rotation %[1]s`",
+			change.User)
+	}
+	return next.WithRotation(metadata.Rotation{OldStoredKey: current.StoredKey, OldServerKey: current.ServerKey}), nil
 }
 
 // ScramCredential describes a credential without its salt or keys.

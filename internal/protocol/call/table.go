@@ -58,6 +58,14 @@ var (
 		Doc:         "Returns the changes, traffic, errors and lag that the broker has stored about a period of the last week.",
 		OnResources: "The changes need READ on the events topic. Each other name needs DESCRIBE on its resource.",
 	})
+	Logins = declare[nodehistory.Period, []nodehistory.Login](Spec{
+		Name: "Logins", To: Broker, OnCluster: describe, MaxBytes: small,
+		Doc: "Returns the latest recorded login of each user from each address, in a period of the last week.",
+	})
+	Passwords = declare[None, extension.Passwords](Spec{
+		Name: "Passwords", To: Broker, OnCluster: describe, Unaudited: true, MaxBytes: small,
+		Doc: "Returns the salts of the SCRAM users, and who still uses a password that was replaced.",
+	})
 	Activity = declare[activity.Query, activity.Report](Spec{
 		Name: "Activity", To: Broker, MaxBytes: large,
 		Doc:         "Returns what the broker's clients have done.",
@@ -222,6 +230,10 @@ var (
 	Restore = declare[extension.Restore, extension.Restored](Spec{
 		Name: "Restore", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: time.Minute,
 		Doc: "Restores credentials, finishes downloads, and records lowered offsets. Returns the unfinished topics.",
+	})
+	ChangePassword = declare[extension.PasswordChange, None](Spec{
+		Name: "ChangePassword", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: 15 * time.Second,
+		Doc: "Gives a SCRAM user a new password beside the old one, or revokes the old one.",
 	})
 	ChangeState = declare[extension.StateChange, bool](Spec{
 		Name: "ChangeState", To: Controller, Changes: true, OnCluster: alterConfigs, MaxBytes: large,

@@ -175,6 +175,9 @@ var (
 		"A version (int16), and a Gap in the flexible encoding. It shows that the partition's log continues after a gap.")
 	TagDeletion = declare(32100, "RemoveTopicRecord",
 		"A version (int16), and a Deletion in the flexible encoding. It shows that the topic can be undeleted.")
+	TagRotation = declare(32130, "UserScramCredentialRecord",
+		"A version (int16), and a Rotation in the flexible encoding: the keys of an old password that still works. It shows "+
+			"that the connections with any other password must be closed.")
 	TagPrivateRecord = declare(32000, "NoOpRecord",
 		"A type (int16), and a metadata record that Kafka does not have in the flexible encoding, such as a deleted "+
 			"topic or a mirror link with its credentials. The table privateTypes of package metadata lists the types.")

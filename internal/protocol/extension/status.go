@@ -32,6 +32,8 @@ type NodeStatus struct {
 	Controller string `json:"controller,omitempty"`
 	// SCRAMUsers has the users as which the node logs in to brokers and controllers with SCRAM.
 	SCRAMUsers []string `json:"scramUsers,omitempty"`
+	// NodeLogin is nil unless the node has controller.certificate.listener.name.
+	NodeLogin *NodeLogin `json:"nodeLogin,omitempty"`
 	// Expiring lists the certificates of all listeners that have expired or expire soon.
 	Expiring []Certificate `json:"expiring,omitempty"`
 	// OldTransactions lists led partitions with a transaction that has been idle for transaction.max.timeout.ms.
@@ -86,6 +88,15 @@ type NodeStatus struct {
 	ServesAlone bool `json:"servesAlone,omitempty"`
 	// Acknowledged has the findings that do not fail `stele doctor`; see StateChange.
 	Acknowledged []string `json:"acknowledged,omitempty"`
+}
+
+// NodeLogin says with which CAs, named by their subjects, a node logs in to other nodes and accepts their logins.
+type NodeLogin struct {
+	Trusted []string `json:"trusted"`
+	// Issuer has signed the node's certificate. It is empty while the node does not log in with that certificate.
+	Issuer string `json:"issuer,omitempty"`
+	// HasPassword is set if the node's settings have a password for its logins too.
+	HasPassword bool `json:"hasPassword,omitempty"`
 }
 
 // StuckMove is a reassigned replica whose log has stayed on the disk for minutes, because its leader does not answer.

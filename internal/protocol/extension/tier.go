@@ -88,6 +88,8 @@ type TierPartition struct {
 type Restore struct {
 	// Credentials are created unless the user already has one for the mechanism.
 	Credentials []StoredCredential `json:"credentials,omitempty"`
+	// ReplacedKeys has the StoredKey of the existing credentials that Credentials replace nevertheless.
+	ReplacedKeys [][]byte `json:"replacedKeys,omitempty"`
 	// Lowered is recorded as events.
 	Lowered []LoweredOffset `json:"lowered,omitempty"`
 	// Finished has the IDs of topics whose replicas have all records of their backup.
@@ -148,6 +150,9 @@ type StoredCredential struct {
 	Salt       []byte `json:"salt"`
 	StoredKey  []byte `json:"storedKey"`
 	ServerKey  []byte `json:"serverKey"`
+	// The next two are set if an old password works too.
+	OldStoredKey []byte `json:"oldStoredKey,omitempty"`
+	OldServerKey []byte `json:"oldServerKey,omitempty"`
 }
 
 // LoweredOffset is a committed offset that was beyond the end of its restored partition.

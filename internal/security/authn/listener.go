@@ -184,7 +184,8 @@ func (l *Listener) loadMechanism(
 		tokenSecret: v.String(config.DelegationTokenSecretKey),
 	}
 	if l.o.Controller {
-		s.ownUser, s.ownPassword = m.options["username"], m.options["password"]
+		s.ownUser = m.options["username"]
+		s.ownPasswords = []string{m.options["password"], m.options["oldPassword"]}
 	}
 	return s, nil
 }

@@ -1,6 +1,7 @@
 package authn
 
 import (
+	"bytes"
 	"context"
 	"crypto/hmac"
 	"crypto/pbkdf2"
@@ -72,7 +73,8 @@ type scram struct {
 	tokenSecret string // delegation.token.secret.key
 	// On a controller listener, this node's own user name and password are accepted too. Controllers must authenticate
 	// each other before they can read the metadata log.
-	ownUser, ownPassword string
+	ownUser      string
+	ownPasswords []string // a second one while the nodes change their password
 
 	mu      sync.Mutex
 	derived map[string]*metadata.UserScramCredentialRecord // keys of tokens and of ownUser
@@ -88,7 +90,9 @@ type scramAccount struct {
 	iterations int32
 	accepted   []*metadata.UserScramCredentialRecord // all with this salt; none for an unknown user
 	expires    time.Time
-	stored     *StoredCredential // the source of accepted[0], unless that is the node's own password
+	// stored is the source of the first storedCount elements of accepted. The others are the node's own passwords.
+	stored      *StoredCredential
+	storedCount int
 }
 
 // StoredCredential refers to a SCRAM credential or a delegation token in the metadata log. It is safe for concurrent use.
@@ -96,18 +100,25 @@ type StoredCredential struct {
 	metadata func() *metadata.Image
 	tokenID  string            // empty for a user's credential
 	user     metadata.ScramKey // unused for a token
+	key      []byte            // the StoredKey of the password with which the client has logged in
 }
 
-// IsRevoked reports whether the credential has been deleted, or is a token that has expired. As in Kafka, a new password
-// does not revoke the old one's sessions, so that it can be changed without downtime.
+// IsOld reports whether the client's password has been replaced.
+func (c *StoredCredential) IsOld() bool {
+	current, exists := c.metadata().ScramCredentials().Get(c.user)
+	return exists && !bytes.Equal(current.StoredKey, c.key)
+}
+
+// IsRevoked reports whether the credential has been deleted, was ended by a rotation, or is a token that has expired. A password
+// that is set with Kafka's API does not revoke the old one's sessions, because Kafka's users rely on that to avoid downtime.
 func (c *StoredCredential) IsRevoked() bool {
 	image := c.metadata()
 	if image.Offset() < 0 {
 		return false // the node has no current metadata, so it cannot tell
 	}
 	if c.tokenID == "" {
-		_, exists := image.ScramCredentials().Get(c.user)
-		return !exists
+		current, exists := image.ScramCredentials().Get(c.user)
+		return !exists || (!current.Accepts(c.key) && current.Rotation() != nil)
 	}
 	token, exists := image.DelegationTokens().Get(c.tokenID)
 	return !exists || token.ExpirationTimestamp < time.Now().UnixMilli()
@@ -125,6 +136,7 @@ func (s *scram) lookup(name string, token bool) scramAccount {
 			account.user = strings.TrimPrefix(t.Owner, "User:")
 			account.expires = time.UnixMilli(t.ExpirationTimestamp)
 			account.stored = &StoredCredential{metadata: s.metadata, tokenID: t.TokenID}
+			account.storedCount = 1
 			s.accept(&account, base64.StdEncoding.EncodeToString(t.HMAC(s.tokenSecret)))
 		}
 		return account
@@ -133,9 +145,15 @@ func (s *scram) lookup(name string, token bool) scramAccount {
 		account.stored = &StoredCredential{metadata: s.metadata, user: metadata.ScramKey{User: stored.Name, Mechanism: s.id}}
 		account.salt, account.iterations = stored.Salt, stored.Iterations
 		account.accepted = append(account.accepted, stored)
+		if old := stored.OldPassword(); old != nil {
+			account.accepted = append(account.accepted, old)
+		}
+		account.storedCount = len(account.accepted)
 	}
-	if name == s.ownUser && s.ownPassword != "" {
-		s.accept(&account, s.ownPassword)
+	for _, password := range s.ownPasswords {
+		if name == s.ownUser && password != "" {
+			s.accept(&account, password)
+		}
 	}
 	return account
 }
@@ -253,8 +271,9 @@ func (s *scram) verify(first clientFirst, account scramAccount, nonce, challenge
 		if hmac.Equal(s.digest(clientKey), c.StoredKey) {
 			reply := "v=" + base64.StdEncoding.EncodeToString(s.sign(c.ServerKey, transcript))
 			out := outcome{challenge: []byte(reply), user: account.user, expires: account.expires, token: first.token}
-			if i == 0 {
+			if i < account.storedCount {
 				out.stored = account.stored
+				out.stored.key = c.StoredKey
 			}
 			return out, nil
 		}
@@ -275,7 +294,7 @@ func VerifyPassword(image *metadata.Image, user, password string) (Identity, err
 			stored = &metadata.UserScramCredentialRecord{Iterations: defaultIterations} // takes the same time
 		}
 		given := h.credential(user, h.salted(password, stored.Salt, stored.Iterations), stored.Salt, stored.Iterations)
-		if hmac.Equal(given.StoredKey, stored.StoredKey) {
+		if stored.Accepts(given.StoredKey) {
 			return Identity{Principal: userPrincipal(user)}, nil
 		}
 	}

@@ -36,3 +36,11 @@ func (a *brokerAPI) readHistory(r *network.Request, period nodehistory.Period) (
 	}
 	return h, nil
 }
+
+// readLogins serves call.Logins.
+func (a *brokerAPI) readLogins(r *network.Request, period nodehistory.Period) ([]nodehistory.Login, error) {
+	ctx, cancel := context.WithTimeout(r.Context(), historyTimeout)
+	defer cancel()
+	h, err := a.History.Read(ctx, period)
+	return h.Logins.Sorted(), err
+}

@@ -6,8 +6,11 @@ import (
 
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // describeScram lists the mechanisms and iterations of SCRAM credentials, never salts or keys (KIP-554).
@@ -74,4 +77,31 @@ func alteredScram(user string, code int16, message *string) kmsg.AlterUserSCRAMC
 	one := kmsg.NewAlterUserSCRAMCredentialsResponseResult()
 	one.User, one.ErrorCode, one.ErrorMessage = user, code, message
 	return one
+}
+
+// describePasswords serves call.Passwords.
+func (a *brokerAPI) describePasswords(r *network.Request, _ call.None) (extension.Passwords, error) {
+	described := extension.Passwords{OldInUse: r.ClientsWithOldPassword()}
+	for _, c := range a.image().ScramCredentials().All() {
+		described.Passwords = append(described.Passwords, extension.Password{
+			User: c.Name, Mechanism: c.Mechanism, Salt: c.Salt, Iterations: c.Iterations, HasOld: c.OldPassword() != nil,
+		})
+	}
+	return described, nil
+}
+
+// changePassword serves call.ChangePassword.
+func (a *ControllerAPI) changePassword(r *network.Request, change extension.PasswordChange) (call.None, error) {
+	_, err := submit[controller.AlterScramReply](a, r, (*controller.Controller).ChangePassword, change)
+	return call.None{}, err
+}
+
+func recordPasswordChange(r *network.Request, change extension.PasswordChange, _ call.None) {
+	info := events.AccessInfo{User: change.User}
+	if len(change.New) > 0 {
+		recordEvent(r, events.Entry{Reason: events.CredentialSet, Info: info})
+	}
+	if !change.KeepOld {
+		recordEvent(r, events.Entry{Reason: events.OldPasswordRevoked, Info: info})
+	}
 }

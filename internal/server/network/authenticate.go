@@ -87,7 +87,7 @@ func (c *conn) authenticate() error {
 	c.r.Reset(c.socket)
 	err := c.withAuthenticationTimeout(func(ctx context.Context) (err error) {
 		if server.TLS != nil {
-			if err := c.startTLS(server); err != nil {
+			if server, err = c.startTLS(server); err != nil {
 				return err
 			}
 		}
@@ -161,6 +161,7 @@ func (c *conn) recordAuthentication(err error) {
 	switch {
 	case err == nil:
 		result = "succeeded"
+		c.recordLogin()
 	case errors.Is(err, errShutdown), errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF),
 		errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE), errors.Is(err, net.ErrClosed),
 		errors.Is(err, errPeerReset):
@@ -197,23 +198,29 @@ func authenticationCause(err error) activity.Cause {
 	return ""
 }
 
-func (c *conn) startTLS(server *authn.Server) error {
-	secured := tls.Server(c.socket, server.TLS)
+// startTLS runs the handshake, and returns the server that authenticates the client: server, or that for nodes.
+func (c *conn) startTLS(server *authn.Server) (*authn.Server, error) {
+	secured := tls.Server(c.socket, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if c.ln.nodeSecurity != nil && authn.IsFromNode(hello) {
+			server = c.ln.nodeSecurity.Server()
+		}
+		return server.TLSFor(hello)
+	}})
 	err := c.socket.shakeHands(secured, c.pending)
 	// No alert is sent for plaintext. A Java client would take it for the size of a 352 MB response.
 	if header, ok := errors.AsType[tls.RecordHeaderError](err); ok && header.Conn != nil {
-		return errPlaintextClient
+		return nil, errPlaintextClient
 	}
 	if isAlertOfClient(err) {
-		return fmt.Errorf("%w; %s: %w", errCertificateRejected,
+		return nil, fmt.Errorf("%w; %s: %w", errCertificateRejected,
 			c.faultOfCertificate(server.TLS, secured.ConnectionState().ServerName), err)
 	}
 	if err != nil {
-		return fmt.Errorf("%w: %w", errHandshakeFailed, authn.WithRemedy(err))
+		return nil, fmt.Errorf("%w: %w", errHandshakeFailed, authn.WithRemedy(err))
 	}
 	c.tls = secured
 	c.r.Reset(secured)
-	return nil
+	return server, nil
 }
 
 // faultOfCertificate says what a client most likely dislikes about this node's certificate. serverName is the host name that it
@@ -363,7 +370,9 @@ func (c *conn) login(ctx context.Context, server *authn.Server) error {
 	if err != nil {
 		return err
 	}
-	c.browser = c.srv.browserBehind(c.nc)
+	if c.identity.Expires.IsZero() { // other goroutines read it during a re-authentication
+		c.browser = c.srv.browserBehind(c.nc)
+	}
 	mechanism := r.Msg.(*kmsg.SASLHandshakeRequest).Mechanism
 	resp := &kmsg.SASLHandshakeResponse{SupportedMechanisms: server.Mechanisms}
 	exchange := server.Begin(mechanism, c.ip)

@@ -23,6 +23,8 @@ type Listener struct {
 	Scope   wire.Scope // ScopeController for those in controller.listener.names, else ScopeBroker
 	// Security is nil if the listener uses neither TLS nor SASL.
 	Security *authn.Listener
+	// NodeSecurity, unless nil, replaces Security for the connections of nodes; see authn.IsFromNode. Both must use TLS.
+	NodeSecurity *authn.Listener
 	// Configured, unless nil, is closed when Security has its dynamic settings. Authentication waits for it.
 	Configured <-chan struct{}
 	// Dedicated marks the inter-broker listener of a broker that has other listeners for clients.
@@ -55,15 +57,16 @@ func (e *ListenError) Error() string {
 func (e *ListenError) Unwrap() error { return e.Err }
 
 type listener struct {
-	name       string
-	scope      wire.Scope
-	security   *authn.Listener
-	configured <-chan struct{}
-	pending    *pendingConns // nil if security is
-	dedicated  bool
-	handlers   handlers
-	l          net.Listener
-	created    quota.Bucket // for its max.connection.creation.rate; guarded by Server.mu
+	name         string
+	scope        wire.Scope
+	security     *authn.Listener
+	configured   <-chan struct{}
+	pending      *pendingConns // nil if security is
+	dedicated    bool
+	nodeSecurity *authn.Listener
+	handlers     handlers
+	l            net.Listener
+	created      quota.Bucket // for its max.connection.creation.rate; guarded by Server.mu
 }
 
 // accept accepts connections until the listener is closed.

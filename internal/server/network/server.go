@@ -144,7 +144,8 @@ type Server struct {
 	quota   *clientQuotas
 
 	expensiveTurns *budget.Budget // see CPU
-	browsers       sync.Map       // see ConnectedFor; from the console's end of a connection, as text, to a netip.Addr
+	logins         recentLogins
+	browsers       sync.Map // see ConnectedFor; from the console's end of a connection, as text, to a netip.Addr
 
 	brokerLimits atomic.Pointer[RequestLimits] // never nil
 
@@ -231,7 +232,7 @@ func (s *Server) Start() error {
 		}
 		ln := &listener{
 			name: l.Name, scope: l.Scope, security: l.Security, configured: l.Configured, dedicated: l.Dedicated,
-			handlers: s.handlersFor(l.Scope), l: nl,
+			nodeSecurity: l.NodeSecurity, handlers: s.handlersFor(l.Scope), l: nl,
 		}
 		if l.Security != nil {
 			ln.pending = newPendingConns(s.opts)

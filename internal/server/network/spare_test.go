@@ -62,7 +62,7 @@ func TestOnlyAdministrativeToolsAreServedAboveAConnectionLimit(t *testing.T) {
 		if stats := s.Stats(); stats.Rejected["max.connections"] != 3 || stats.Connections != 2 {
 			t.Errorf("got %+v, want 3 rejected connections and 2 open ones", stats)
 		}
-		if recorded := s.events.Read(time.Now(), events.ID{}, 10).Events; len(recorded) > 0 {
+		if recorded := s.events.OfKinds(events.Denied); len(recorded) > 0 {
 			t.Errorf("got the events %+v, want no failed authentication", recorded)
 		}
 	})

@@ -139,6 +139,9 @@ func (a *attempt) capture(ctx context.Context) error {
 	}
 	a.image = after
 	a.point = a.o.Tier.NewPoint(atInstant, a.o.Credentials)
+	if a.o.Credentials {
+		a.point.Metadata.FirstCredentials = a.o.FirstCredentials
+	}
 	a.point.Time = timestamp.UnixMilli()
 	a.point.IntervalMs = a.interval().Milliseconds()
 	a.checkNewPartitions(atInstant)

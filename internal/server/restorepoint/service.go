@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// Options configure a Service. All fields but Credentials and Ledger are required.
+// Options configure a Service. All fields but Credentials, FirstCredentials and Ledger are required.
 type Options struct {
 	BrokerID int32
 	Replicas *replica.Manager
@@ -32,6 +32,8 @@ type Options struct {
 	IntervalWithoutBackup time.Duration
 	// Credentials includes SCRAM credentials and sensitive settings in the points.
 	Credentials bool
+	// FirstCredentials is as in tier.Snapshot.
+	FirstCredentials []*metadata.UserScramCredentialRecord
 	// Now is the clock for the times of points.
 	Now    func() time.Time
 	Logger *slog.Logger

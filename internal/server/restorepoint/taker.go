@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/backoff"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
@@ -35,6 +37,8 @@ type taker struct {
 	// due is when the next point is taken, unless the settings then differ from planned.
 	due     time.Time
 	planned schedule
+	// seen is the metadata at the previous check for a due point, or nil.
+	seen *metadata.Image
 	// pause is the last wait after a point that has failed or was incomplete. It is 0 after a success.
 	pause time.Duration
 }
@@ -73,6 +77,11 @@ func (t *taker) takeIfDue(ctx context.Context, r *request) {
 	if current != t.planned {
 		t.planned, t.due = current, time.Time{}
 	}
+	// A restore takes the passwords from the latest point, which must not have a revoked password for long (P22).
+	if t.o.Credentials && t.seen != nil && hasChangedPassword(t.seen, img) {
+		t.due = time.Time{}
+	}
+	t.seen = img
 	if r == nil && time.Now().Before(t.due) {
 		return
 	}
@@ -93,6 +102,16 @@ func (t *taker) takeIfDue(ctx context.Context, r *request) {
 		t.setObstacle(err.Error())
 		t.answer(r, extension.CreatedPoint{Obstacle: err.Error()}, nil)
 	}
+}
+
+// hasChangedPassword reports whether a SCRAM credential of an earlier image was deleted or changed.
+func hasChangedPassword(earlier, later *metadata.Image) bool {
+	for key, before := range earlier.ScramCredentials().All() {
+		if after, _ := later.ScramCredentials().Get(key); !reflect.DeepEqual(before, after) {
+			return true
+		}
+	}
+	return false
 }
 
 // needsPoints reports whether the cluster has anything to record.

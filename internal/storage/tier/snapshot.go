@@ -17,6 +17,9 @@ type Snapshot struct {
 	ACLs        []*metadata.AccessControlEntryRecord  `json:"acls"`
 	Quotas      []*metadata.ClientQuotaRecord         `json:"quotas"`
 	Credentials []*metadata.UserScramCredentialRecord `json:"credentials"`
+	// FirstCredentials are those of initial.scram.credentials. A cluster that starts with empty disks has them again, even if they
+	// were revoked long ago.
+	FirstCredentials []*metadata.UserScramCredentialRecord `json:"firstCredentials,omitempty"`
 }
 
 // ResourceConfig is the dynamic configuration of a resource.

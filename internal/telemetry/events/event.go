@@ -52,6 +52,7 @@ const (
 	Tier            Kind = "tier"              // the remote store failed, or a remote log changed unexpectedly
 	Access          Kind = "access"            // an ACL, credential or quota was changed
 	Token           Kind = "token"             // a delegation token was created, renewed or expired
+	Login           Kind = "login"             // a user logged in from an address, for the first time in six hours
 	Denied          Kind = "denied"            // a client was denied access or failed to authenticate
 	Security        Kind = "security"          // a node's certificates or credentials changed, expire or were rejected
 	Throttle        Kind = "throttle"          // a client exceeded a quota
@@ -69,12 +70,15 @@ func Kinds() []Kind {
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
 		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Access, Token, Denied,
 		Security, Throttle, Tier, Recovery, Undelivered, Rejected, OffsetReset, Transaction, Balancer, Mirror, Finding, Gap,
+		Login,
 	}
 }
 
 // Unprivileged reports whether a client without any ACL can cause events of this kind. They are not written to
 // [Topic], where they would push older events out of its retention. Those that record no change are limited per client.
-func (k Kind) Unprivileged() bool { return k == Denied || k == Token || k == Throttle || k == Rejected }
+func (k Kind) Unprivileged() bool {
+	return k == Denied || k == Token || k == Throttle || k == Rejected || k == Login
+}
 
 // Event is a recorded event. [Topic] stores its JSON form, so fields may be added but never changed.
 type Event struct {

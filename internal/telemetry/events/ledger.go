@@ -151,13 +151,14 @@ func (l *Ledger) identify(e Event) *Event {
 	if e.Actor == "" {
 		e.Actor = fmt.Sprint("node ", l.node)
 	}
-	if e.IsChange() {
+	if e.IsChange() || e.Kind == Login {
 		chans.Notify(l.changed)
 	}
 	return &e
 }
 
-// Changed returns a channel that receives a value when Read has a new change; see Event.IsChange. It serves one receiver.
+// Changed returns a channel that receives a value when Read has a new login, or a new change; see Event.IsChange. It serves one
+// receiver.
 func (l *Ledger) Changed() <-chan struct{} { return l.changed }
 
 func (l *Ledger) keep(r *ring, e Event) {

@@ -438,6 +438,16 @@ type AuthenticationInfo struct {
 
 func (AuthenticationInfo) describe(Reason) (Kind, Cost, string) { return Denied, Cost{}, "" }
 
+// LoginInfo describes a successful login.
+type LoginInfo struct {
+	Principal   string `detail:"principal"`
+	Host        string `detail:"host"`
+	Listener    string `detail:"listener"`
+	OldPassword bool   `detail:"oldPassword,omit"` // the password has been replaced, and works until its rotation is finished
+}
+
+func (LoginInfo) describe(Reason) (Kind, Cost, string) { return Login, Cost{}, "" }
+
 // SecurityInfo describes a change or a fault in the TLS and SASL configuration of a listener.
 type SecurityInfo struct {
 	Listener string `detail:"listener"`

@@ -173,14 +173,15 @@ const (
 
 // Reasons of Access and Token.
 const (
-	ACLCreated        Reason = "acl-created"
-	ACLDeleted        Reason = "acl-deleted"
-	CredentialSet     Reason = "credential-set"
-	CredentialDeleted Reason = "credential-deleted"
-	QuotaChanged      Reason = "quota-changed"
-	TokenCreated      Reason = "token-created"
-	TokenRenewed      Reason = "token-renewed"
-	TokenExpired      Reason = "token-expired"
+	ACLCreated         Reason = "acl-created"
+	ACLDeleted         Reason = "acl-deleted"
+	CredentialSet      Reason = "credential-set"
+	CredentialDeleted  Reason = "credential-deleted"
+	OldPasswordRevoked Reason = "old-password-revoked"
+	QuotaChanged       Reason = "quota-changed"
+	TokenCreated       Reason = "token-created"
+	TokenRenewed       Reason = "token-renewed"
+	TokenExpired       Reason = "token-expired"
 )
 
 // Reasons of Denied.
@@ -191,6 +192,9 @@ const (
 
 	AuthenticationFailed Reason = "authentication-failed"
 )
+
+// LoggedIn is the reason of Login.
+const LoggedIn Reason = "logged-in"
 
 // Reasons of Security.
 const (
@@ -300,14 +304,16 @@ var descriptions = map[Reason]string{
 	NodeUnregistered:         "node unregistered",
 	SettingChanged:           "setting changed",
 
-	ACLCreated:        "ACL created",
-	ACLDeleted:        "ACL deleted",
-	CredentialSet:     "credential set",
-	CredentialDeleted: "credential deleted",
-	QuotaChanged:      "quota changed",
-	TokenCreated:      "delegation token created",
-	TokenRenewed:      "delegation token renewed",
-	TokenExpired:      "delegation token expiry changed",
+	ACLCreated:         "ACL created",
+	ACLDeleted:         "ACL deleted",
+	CredentialSet:      "credential set",
+	CredentialDeleted:  "credential deleted",
+	OldPasswordRevoked: "old password revoked, and its connections closed",
+	LoggedIn:           "logged in",
+	QuotaChanged:       "quota changed",
+	TokenCreated:       "delegation token created",
+	TokenRenewed:       "delegation token renewed",
+	TokenExpired:       "delegation token expiry changed",
 
 	BrokerFenced:         "broker fenced",
 	BrokerUnfenced:       "broker unfenced",

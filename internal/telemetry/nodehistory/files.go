@@ -18,8 +18,8 @@ import (
 
 const (
 	maxFiles = 8 // today, and seven whole days
-	// maxFileBytes has room for 24 times changeBytesPerHour, and for a day's samples with the longest names.
-	maxFileBytes = 16 << 20
+	// maxFileBytes has room for 24 times the bytes of an hour, and for a day's samples with the longest names.
+	maxFileBytes = 20 << 20
 )
 
 // Files says where a history is. The name of each file is Prefix and a date.
@@ -28,15 +28,19 @@ type Files struct {
 	Dir, Prefix string
 }
 
-// record is one line. A later version may add other kinds of records, which have neither field.
+// record is one line. A later version may add other kinds of records, which have none of these fields.
 type record struct {
 	Change *events.Event `json:"change,omitempty"`
 	Sample *Sample       `json:"sample,omitempty"`
+	Login  *Login        `json:"login,omitempty"`
 }
 
 func (r record) time() time.Time {
 	if r.Change != nil {
 		return r.Change.Time
+	}
+	if r.Login != nil {
+		return r.Login.Time
 	}
 	return r.Sample.End
 }

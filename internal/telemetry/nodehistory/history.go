@@ -41,6 +41,8 @@ type History struct {
 	KnownSince time.Time       `json:"knownSince,omitzero"`
 	Samples    []Sample        `json:"samples"`
 	Changes    []*events.Event `json:"changes"`
+	// Logins is nil if there are none. It has a call of its own.
+	Logins Logins `json:"-"`
 	// OlderChanges counts the changes that did not fit into Changes. A shorter period has them.
 	OlderChanges int `json:"olderChanges,omitempty"`
 	// Damaged counts the lines and files that could not be read.

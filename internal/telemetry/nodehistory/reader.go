@@ -74,6 +74,12 @@ func (h *History) add(r record, period Period) {
 	if r.Change != nil && period.Contains(r.Change.Time) {
 		h.Changes = append(h.Changes, r.Change)
 	}
+	if r.Login != nil && period.Contains(r.Login.Time) {
+		if h.Logins == nil {
+			h.Logins = Logins{}
+		}
+		h.Logins.Add(*r.Login)
+	}
 	if len(h.Changes) > maxChanges {
 		h.Changes = h.Changes[1:]
 		h.OlderChanges++

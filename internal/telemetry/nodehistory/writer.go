@@ -15,6 +15,8 @@ import (
 const (
 	// changeBytesPerHour is about 600 changes. The limit is by the hour, so that a flood cannot displace earlier hours.
 	changeBytesPerHour = 256 << 10
+	// loginBytesPerHour is about 1,000 logins. They have space of their own, so that many clients cannot displace the changes.
+	loginBytesPerHour = 128 << 10
 	// maxPendingBytes bounds the records that wait for a disk that is full or failing.
 	maxPendingBytes = 1 << 20
 	// minFreeBytes is left to the logs, which need the last space of a disk to recover.
@@ -27,9 +29,22 @@ type Writer struct {
 	pending []byte
 	omitted int // changes since the last sample
 
-	hour time.Time
-	free int            // bytes that the changes of this hour may still take
-	used map[source]int // bytes in this hour
+	hour            time.Time
+	changes, logins hourlySpace
+}
+
+// hourlySpace is the space for one type of record in the current hour, in bytes.
+type hourlySpace struct {
+	free int
+	used map[source]int
+}
+
+// fits lets a source take only as much as remains free: one flood stops at half of the space, and the next at a quarter.
+func (s *hourlySpace) fits(from source, bytes int) bool { return s.used[from]+bytes <= s.free }
+
+func (s *hourlySpace) take(from source, bytes int) {
+	s.used[from] += bytes
+	s.free -= bytes
 }
 
 // source is the unit among which an hour's space is shared.
@@ -41,25 +56,33 @@ type source struct {
 // NewWriter returns a writer that continues the given files.
 func NewWriter(files Files) *Writer { return &Writer{files: files} }
 
-// AddEvent adds an event if it is a change, and its source has not used up its share of the hour.
+// AddEvent adds an event if it is a change or a login, and its source has not used up its share of the hour.
 func (w *Writer) AddEvent(now time.Time, e *events.Event) {
+	if hour := now.Truncate(time.Hour); !hour.Equal(w.hour) {
+		w.hour = hour
+		w.changes = hourlySpace{changeBytesPerHour, map[source]int{}}
+		w.logins = hourlySpace{loginBytesPerHour, map[source]int{}}
+	}
+	from := source{e.Owner(), e.Reason}
+	hasRoom := len(w.pending) < maxPendingBytes
+	if e.Reason == events.LoggedIn {
+		login := Login{e.Details["principal"], e.Details["host"], e.Time, e.Details["oldPassword"] != ""}
+		if line := (record{Login: &login}).encode(); hasRoom && w.logins.fits(from, len(line)) {
+			w.logins.take(from, len(line))
+			w.pending = append(w.pending, line...)
+		}
+	}
 	if !e.IsChange() {
 		return
 	}
-	if hour := now.Truncate(time.Hour); !hour.Equal(w.hour) {
-		w.hour, w.free, w.used = hour, changeBytesPerHour, map[source]int{}
-	}
 	line := record{Change: e}.encode()
-	from := source{e.Owner(), e.Reason}
-	// A source may take only as much as remains free: one flood stops at half of the space, and the next at a quarter.
-	fits := w.used[from]+len(line) <= w.free && len(w.pending) < maxPendingBytes
+	fits := hasRoom && w.changes.fits(from, len(line))
 	// A process has only one start and one stop. Without its stop, the next start would report a crash.
 	if !fits && e.Kind != events.NodeChange {
 		w.omitted++
 		return
 	}
-	w.used[from] += len(line)
-	w.free -= len(line)
+	w.changes.take(from, len(line))
 	w.pending = append(w.pending, line...)
 }
 

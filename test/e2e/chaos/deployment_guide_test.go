@@ -26,6 +26,9 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
+// nodesPort has its own certificates, which need no renewal.
+const nodesPort = "9095"
+
 // TestDeploymentGuide runs the commands of docs/how-to/deploy.md unchanged, under the application suite.
 func TestDeploymentGuide(t *testing.T) {
 	s := newSite(t, 4)
@@ -74,7 +77,7 @@ func TestDeploymentGuideFromOneNodeToARestore(t *testing.T) {
 		"--ca-key own.key")
 	s.sh("grep bootstrap production/clients/shop/java.properties", "public3:9094")
 	s.sh("stele profile create production --from production/admin.properties --replace")
-	s.sh("stele apply production/cluster.yaml --prune --yes; stele user list", "node", "admin")
+	s.sh("stele apply production/cluster.yaml --prune --yes; stele user list", "admin")
 	s.mustFail("production/node-2/install.sh node1", "node 2 belongs on node2")
 	s.sh("ssh node2 'echo num.partitions=2 >>/etc/stele/server.properties'; production/node-2/install.sh node2", "Kept")
 	s.mustFail("echo num.partitions=3 >>production/node-2/server.properties; production/node-2/install.sh node2", "also edited")
@@ -103,7 +106,7 @@ func (s *site) trustingTheCA() *tls.Config {
 	return config
 }
 
-// renewWithoutRestart follows the guide, and expects the same processes to serve a later certificate on every port.
+// renewWithoutRestart follows the guide, and expects the same processes to serve a later certificate on every port for clients.
 func (s *site) renewWithoutRestart(machines []*machine) {
 	old, err := tls.LoadX509KeyPair(s.path("node-1/node.pem"), s.path("node-1/node.pem"))
 	must(s.t, err)
@@ -111,7 +114,7 @@ func (s *site) renewWithoutRestart(machines []*machine) {
 	before := s.sh(listProcesses)
 	s.sh(s.commands("deploy.md", "Renew the certificates"))
 	for _, m := range machines {
-		for _, port := range m.openPorts() {
+		for _, port := range slices.DeleteFunc(m.openPorts(), func(port string) bool { return port == nodesPort }) {
 			harness.Eventually(s.t, 10*time.Second, 100*time.Millisecond, func() error {
 				conn, err := tls.Dial("tcp", m.hostname+":"+port, s.trustingTheCA())
 				if err != nil {
@@ -130,10 +133,10 @@ func (m *machine) openPorts() []string {
 	return strings.Fields(m.exec("", "sh", "-c", `ss -Hltn | awk '{ sub(/.*:/, "", $4); print $4 }' | sort`))
 }
 
-// rejectsStrangers expects a machine to listen only on kafkaPorts and the console's port, and each to serve only a user with the
+// rejectsStrangers expects a machine to listen only on kafkaPorts, nodesPort and the console's port, and each to serve only a user with the
 // right password. The administrator's attempt shows that the others fail for no other reason.
 func (s *site) rejectsStrangers(m *machine, kafkaPorts ...string) {
-	if got, want := m.openPorts(), append(kafkaPorts, "9644"); !slices.Equal(got, want) {
+	if got, want := m.openPorts(), append(kafkaPorts, nodesPort, "9644"); !slices.Equal(got, want) {
 		s.t.Errorf("%s listens on %v, want %v", m.hostname, got, want)
 	}
 	password := strings.TrimSpace(string(s.read("admin.password")))
@@ -153,6 +156,10 @@ func (s *site) rejectsStrangers(m *machine, kafkaPorts ...string) {
 				s.t.Errorf("%s responded to a stranger %s, want a closed connection", address, stranger)
 			}
 		}
+	}
+	withoutCertificate := rpc.Dialer{Transport: (&tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true}}).DialContext}
+	if s.describeCluster(m.hostname+":"+nodesPort, withoutCertificate) == nil {
+		s.t.Errorf("the nodes' port of %s responded to a client without a certificate, want a closed connection", m.hostname)
 	}
 	for given, want := range map[string]bool{"": false, "guess": false, password: true} {
 		if got := s.consoleShowsTopics(m, given); got != want {

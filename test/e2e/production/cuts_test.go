@@ -18,7 +18,7 @@ import (
 // cutTime is longer than every default timeout of the clients' requests and sessions.
 const cutTime = 2 * time.Minute
 
-const brokerPort, controllerPort = "9092", "9093"
+const brokerPort, controllerPort = "9095", "9093"
 
 // roles has the machine of the active controller, and the two others.
 type roles struct{ controller, victim, bystander string }

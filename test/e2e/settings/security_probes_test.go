@@ -84,6 +84,9 @@ func secured(protocol string) string {
 var (
 	withTLS = secured("SSL") + "ssl.keystore.type=PEM ssl.keystore.location=/etc/node.pem " +
 		"ssl.truststore.type=PEM ssl.truststore.location=/etc/ca.pem "
+	// The controller listener has no user, and the nodes have no password.
+	withNodeCertificates = withTLS + internal + secure + "ssl.client.auth=required sasl.enabled.mechanisms=SCRAM-SHA-256 " +
+		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_SSL,SECURE:SSL "
 	withPlain = secured("SASL_PLAINTEXT") + "sasl.enabled.mechanisms=PLAIN " +
 		spaced("sasl.jaas.config="+plainModule+"username=alice password=a user_alice=a;")
 	withTokens   = withPlain + "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256 delegation.token.secret.key=k "
@@ -135,6 +138,7 @@ var securityProbes = []probe{
 		"initial.scram.credentials=SCRAM-SHA-512=[name=ann,password=a];SCRAM-SHA-256=[name=bob,password=b;c]", withTokens, 1,
 		logsIn("bob", client{sasl: scram.Auth{User: "bob", Pass: "b;c"}.AsSha256Mechanism()}),
 	},
+	{"controller.certificate.listener.name=SECURE", withNodeCertificates, 0, starts},
 	{"ssl.allow.dn.changes=true", withTLS, 1, reloads(issue(ca, "renamed", "n1", "n2"))},
 	{"ssl.allow.san.changes=true", withTLS, 1, reloads(issue(ca, "node", "n1"))},
 	{"security.inter.broker.protocol=SSL", withTLS, 2, traces("n2 dial n1:9095")},

@@ -1,11 +1,14 @@
 package settings
 
 import (
+	"context"
 	"crypto/pbkdf2"
 	"crypto/sha256"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"os"
 	"slices"
@@ -276,4 +279,47 @@ func scramUser(name, password string) kmsg.Request {
 	return &kmsg.AlterUserSCRAMCredentialsRequest{Upsertions: []kmsg.AlterUserSCRAMCredentialsRequestUpsertion{
 		{Name: name, Mechanism: 1, Iterations: 4096, Salt: []byte("salt"), SaltedPassword: salted},
 	}}
+}
+
+func TestNodesLogInByCertificateOnAControllerListenerThatWantsPasswords(t *testing.T) {
+	for name, roles := range map[string][]string{
+		"a combined node":        nil,
+		"a dedicated controller": {"1:process.roles=controller", "1:listeners=CONTROLLER://n1:9093"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				settings := strings.Fields(withNodeCertificates + "controller.certificate.listener.name=SECURE " +
+					"listener.name.controller.ssl.truststore.location=/etc/other.pem")
+				c := newCluster(t, append(settings, roles...)...)
+				c.Must(errors.Join(c.Start(1), c.Start(2)))
+				for _, attempt := range []struct {
+					who       string
+					identity  *pki.Identity
+					protocols []string
+					isServed  bool
+				}{
+					{"a node", nodeKey, []string{"stele-node"}, true},
+					{"a client with a certificate of another CA", issue(otherCA, "node"), []string{"stele-node"}, false},
+					{"a client that does not ask for the login of nodes", nodeKey, nil, false},
+				} {
+					config := ca.ClientConfig("n1", attempt.identity)
+					config.NextProtos = attempt.protocols
+					dialer := rpc.Dialer{Transport: func(ctx context.Context, network, address string) (net.Conn, error) {
+						conn, err := c.Network.Attach(0).Dial(ctx, network, address)
+						c.Must(err)
+						secured := tls.Client(conn, config)
+						return secured, secured.HandshakeContext(ctx)
+					}}
+					conn, err := dialer.Dial(t.Context(), "n1:9093", rpc.DialOptions{})
+					if err == nil {
+						_, err = conn.Request(t.Context(), kmsg.NewPtrDescribeClusterRequest())
+						conn.Close()
+					}
+					if (err == nil) != attempt.isServed {
+						t.Errorf("%s has got the error %v, want served=%t", attempt.who, err, attempt.isServed)
+					}
+				}
+			})
+		})
+	}
 }

@@ -54,6 +54,7 @@ type Cluster struct {
 	environment []string // of the operator's scripts
 	machines    map[string]*harness.Process
 	sites       []Site
+	deb         string // the package that a new machine gets, or empty
 	receiver    *receiver
 	declared    Declarations
 
@@ -64,6 +65,9 @@ func newCluster(t testing.TB, binary string, options Options) *Cluster {
 	world := t.TempDir()
 	c := &Cluster{TB: t, world: world, home: filepath.Join(world, "home"), machines: map[string]*harness.Process{}}
 	c.createWorld(binary)
+	if options.Package != "" {
+		options.Binary = c.useRealSSH(options.Package)
+	}
 	c.startS3()
 	c.receiver = startReceiver(c)
 	c.Cleanup(c.shutDown)
@@ -115,9 +119,15 @@ func (c *Cluster) deployCommands(site Site) []string {
 func (c *Cluster) deploy(site Site, binary string) {
 	for _, host := range site.Hosts {
 		c.Boot(host)
-		c.InstallBinary(host, binary)
+		if c.deb == "" {
+			c.InstallBinary(host, binary)
+		}
 	}
-	c.Sh(strings.Join(c.deployCommands(site)[:4], "\n"))
+	commands := c.deployCommands(site)[:4]
+	if binary != "" {
+		commands[0] = binary + strings.TrimPrefix(commands[0], "stele")
+	}
+	c.Sh(strings.Join(commands, "\n"))
 	c.sites = append(c.sites, site)
 }
 

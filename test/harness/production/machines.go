@@ -49,6 +49,20 @@ ip address add %s/24 dev lan
 ip link set lan up`, binary, OperatorAddress))
 }
 
+// useRealSSH makes later machines accept the operator's key, and install a deb. It returns the path of that package's program.
+func (c *Cluster) useRealSSH(deb string) (binary string) {
+	c.deb = deb
+	c.quietly(fmt.Sprintf(`mkdir "$WORLD/ssh"
+ssh-keygen -q -t ed25519 -N '' -f "$WORLD/ssh/key"
+printf 'IdentityFile %%s/key\nUserKnownHostsFile %%s/known_hosts\n' "$WORLD/ssh" "$WORLD/ssh" >"$WORLD/ssh/config"
+echo "* $(cat "$WORLD/ssh/key.pub")" >"$WORLD/ssh/known_hosts"
+dpkg-deb --extract %q "$WORLD/package"`, deb))
+	return filepath.Join(c.world, "package/usr/bin/stele")
+}
+
+// UsePackage makes the machines that boot later install another deb. It needs [Options.Package].
+func (c *Cluster) UsePackage(deb string) { c.deb = deb }
+
 // writeHosts writes the file that all computers have as /etc/hosts. It keeps the inode, because the file is mounted.
 func (c *Cluster) writeHosts(more string) {
 	hostname, err := os.Hostname()
@@ -76,7 +90,8 @@ func (c *Cluster) Boot(host string) {
 	dir := filepath.Join(c.world, "machines", host)
 	if old := c.machines[host]; old != nil {
 		c.Destroy(host)
-		c.quietly("ip link delete " + host)
+		// The operator would otherwise send to the old machine's hardware address for a minute. Its sshd, if any, ends with the test.
+		c.quietly("ip link delete " + host + " && ip neighbour flush dev lan")
 		old.Kill()
 		c.must(os.Remove(filepath.Join(dir, "machine.pid")))
 	}
@@ -93,6 +108,10 @@ func (c *Cluster) Boot(host string) {
 	})
 	if err != nil {
 		c.Fatalf("booting %s: %v\n%s", host, err, c.NodeLog(host))
+	}
+	if c.deb != "" {
+		// systemd would give the directory to its user.
+		c.quietly(fmt.Sprintf("ssh %s 'cat >/run/stele.deb && dpkg --install /run/stele.deb && chown stele: /var/lib/stele' <%q", host, c.deb))
 	}
 	c.quietly(fmt.Sprintf("env | grep ^AWS_ | ssh %s 'cat >/etc/stele/environment'", host))
 }

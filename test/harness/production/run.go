@@ -18,8 +18,8 @@
 //	10.0.0.254                              10.0.0.1  10.0.0.2  10.0.0.3   10.0.0.11 to 10.0.0.13
 //	    └─────────────── bridge "lan" ─────────┴─────────┴─────────┴──────────┘
 //
-// Only ssh, su, sudo and systemctl are substitutes; see the directory scripts. The package uses Stele only through its
-// binary.
+// Only ssh, su, sudo and systemctl are substitutes; see the directory scripts. With [Options.Package], only systemctl is. The
+// package uses Stele only through its binary.
 package production
 
 import (
@@ -40,8 +40,10 @@ type Options struct {
 	Standby bool
 	// Without names the applications of the suite that do not run.
 	Without []string
-	// Binary is the path of the stele with which the machines begin. If it is empty, they get the current build.
+	// Binary is the path of the stele that runs `stele init`, and with which the machines begin. The default is the current build.
 	Binary string
+	// Package, if set, is the path of a deb that takes the place of Binary. The machines then have a real sshd, sudo and dpkg.
+	Package string
 	// Prepare, if set, runs just before the applications start.
 	Prepare func(c *Cluster)
 	// ExpectedFailure is set if a known fault of Stele fails the test.
