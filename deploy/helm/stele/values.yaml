@@ -79,6 +79,8 @@ sasl:
   enabled: true
   # Your own secret with node-password and admin-password, of letters, digits, "-" and "_". Default: a generated secret.
   secretName: ""
+  # The previous secret, only while you replace the passwords; see docs/how-to/kubernetes-runbooks.md.
+  oldSecretName: ""
 
 # A PodMonitor of the Prometheus Operator.
 podMonitor:

@@ -4,6 +4,7 @@ package kubernetes
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -11,7 +12,9 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -88,6 +91,44 @@ func TestRunbooksKeepTheRecords(t *testing.T) {
 		served := r.openConsole(ca)
 		return harness.Expect(bytes.Equal(served.Raw, renewed.Bytes), "stele-0 serves the old certificate, want the renewed one")
 	})
+}
+
+func TestThePasswordsOfTheNodesAreReplacedWhileWritesContinue(t *testing.T) {
+	t.Parallel()
+	r := newRelease(t)
+	r.addVolumes(3)
+	r.install("{dnsCacheSeconds: 0, apply: {topics: {orders: {partitions: 3}}, applications: {shop: {writes: [orders]}}}}")
+	r.awaitRollout()
+	ca, old := r.secret("stele-tls")["ca.crt"], r.secret("stele-users")
+	shop := r.connect(r.service(), r.loginFile("shop", r.secret("stele-app-shop")["password"], ca))
+
+	writing, stopWriting := context.WithCancel(t.Context())
+	defer stopWriting()
+	var writer sync.WaitGroup
+	fewestReady := 3
+	writer.Go(func() {
+		for writing.Err() == nil {
+			if err := shop.ProduceSync(t.Context(), &kgo.Record{Topic: "orders"}).FirstErr(); err != nil && writing.Err() == nil {
+				t.Errorf("a write has failed during the rotation: %v", err)
+			}
+			ready, _ := r.try("kubectl get statefulset stele --output 'jsonpath={.status.availableReplicas}'; sleep 1")
+			if count, err := strconv.Atoi(ready); err == nil {
+				fewestReady = min(fewestReady, count)
+			}
+		}
+	})
+	r.follow("Replace the passwords of the nodes and of admin")
+	stopWriting()
+	writer.Wait()
+	if fewestReady != 2 {
+		t.Errorf("at the worst time %d pods were ready, want 2", fewestReady)
+	}
+	for _, user := range []string{"node", "admin"} {
+		must(t, r.connect(r.service(), r.loginFile(user, r.secret("stele-users-2")[user+"-password"], ca)).Ping(t.Context()))
+		if r.connect(r.service(), r.loginFile(user, old[user+"-password"], ca)).Ping(t.Context()) == nil {
+			t.Errorf("the old password of %s still works, want it rejected", user)
+		}
+	}
 }
 
 // openConsole sends the request that an ingress controller would forward for a stranger, and expects the login page. It

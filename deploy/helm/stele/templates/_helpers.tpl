@@ -153,13 +153,15 @@ changes those in the running cluster, so that growing does not restart the only 
 {{- $providers = append $providers "env" }}
 {{- $s = merge $s (dict
   "console.listener.name" "CLIENT" "config.providers.env.class" "org.apache.kafka.common.config.provider.EnvVarConfigProvider"
-  "config.providers.env.param.allowlist.pattern" "NODE_PASSWORD"
+  "config.providers.env.param.allowlist.pattern" (ternary "NODE_PASSWORD" "(OLD_)?NODE_PASSWORD" (empty $v.sasl.oldSecretName))
   "sasl.enabled.mechanisms" "SCRAM-SHA-512" "sasl.mechanism.inter.broker.protocol" "SCRAM-SHA-512"
   "sasl.mechanism.controller.protocol" "SCRAM-SHA-512"
   "authorizer.class.name" "org.apache.kafka.metadata.authorizer.StandardAuthorizer" "super.users" "User:node;User:admin") }}
+{{- /* A starting controller knows no stored password yet, and must also accept the pods that have not been replaced. */}}
+{{- $oldPassword := ternary "" " oldPassword=\"${env:OLD_NODE_PASSWORD}\"" (empty $v.sasl.oldSecretName) }}
 {{- range list "internal" "controller" }}
 {{- $_ := set $s (printf "listener.name.%s.scram-sha-512.sasl.jaas.config" .)
-  "org.apache.kafka.common.security.scram.ScramLoginModule required username=\"node\" password=\"${env:NODE_PASSWORD}\";" }}
+  (print "org.apache.kafka.common.security.scram.ScramLoginModule required username=\"node\" password=\"${env:NODE_PASSWORD}\"" $oldPassword ";") }}
 {{- end }}
 {{- end }}
 {{- with $v.tieredStorage.url }}

@@ -96,6 +96,10 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             {{- include "stele.env" . | nindent 12 }}
             {{- if $v.sasl.enabled }}
+            {{- with $v.sasl.oldSecretName }}
+            - name: OLD_NODE_PASSWORD
+              valueFrom: {secretKeyRef: {name: {{ quote . }}, key: node-password}}
+            {{- end }}
             - name: ADMIN_PASSWORD
               valueFrom: {secretKeyRef: {name: {{ include "stele.usersSecret" . | quote }}, key: admin-password}}
             # Controllers must authenticate each other before there is a cluster in which to create users. These are not

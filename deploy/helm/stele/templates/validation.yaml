@@ -16,6 +16,9 @@
 {{- if and (or $v.sasl.secretName $v.console.ingress.enabled $v.apply.applications) (not $v.sasl.enabled) }}
 {{- fail "sasl.secretName, console.ingress and apply.applications need sasl.enabled" }}
 {{- end }}
+{{- if and $v.sasl.oldSecretName (has $v.sasl.secretName (list "" $v.sasl.oldSecretName)) }}
+{{- fail "sasl.oldSecretName needs another secret in sasl.secretName" }}
+{{- end }}
 {{- range $user := list "node" "admin" }}
 {{- if hasKey ($v.apply.applications | default dict) $user }}
 {{- fail (printf "apply.applications: %s is a super user of the chart; give the application another name" $user) }}
