@@ -59,6 +59,7 @@ func replaceEverySecret(c *production.Cluster) {
 
 // loseAllDisksAndRestore also previews a restore of the point from before the rotation, which has all old passwords.
 func loseAllDisksAndRestore(c *production.Cluster) {
+	c.AllowMessages("applications-waiting")
 	c.Suite.AcrossRestore(func() time.Time {
 		saved := time.Now()
 		c.Sh("stele backup create before-the-loss")
