@@ -332,7 +332,7 @@ func (r *recovery) runRestore(ctx context.Context, o restore.Options) (*restore.
 
 // repairDeletedTopics runs `stele tier repair` where a restore advises it, and reports whether it did. A leader rebuilds a
 // manifest that a fault has damaged, so the advice is justified only if the topic was deleted before the leader noticed.
-func (r *recovery) repairDeletedTopics(plan *restore.Restore) bool {
+func (r *recovery) repairDeletedTopics(plan *restore.Restore, failure error) bool {
 	var advised []*partitionState
 	r.mu.Lock()
 	for _, restored := range plan.Topics {
@@ -342,7 +342,10 @@ func (r *recovery) repairDeletedTopics(plan *restore.Restore) bool {
 		}
 		for _, partition := range restored.Partitions {
 			p := topic.partitions[partition.Partition]
-			if r.remote.log(p).damaged && strings.Contains(partition.Damage, "stele tier repair") {
+			// The plan may have read only a saved manifest, and then the leader finds the damage during its download.
+			ofLeader := fmt.Sprintf("stele tier repair %s --partition %d", topic.name, partition.Partition)
+			isAdvised := strings.Contains(partition.Damage, "stele tier repair") || strings.Contains(fmt.Sprint(failure), ofLeader)
+			if r.remote.log(p).damaged && isAdvised {
 				advised = append(advised, p)
 			}
 		}
@@ -384,7 +387,7 @@ func (r *recovery) restoreUnderFaults() error {
 		if errors.Is(err, restore.ErrNotLost) {
 			return nil // an earlier run has finished, which checkRestored will confirm
 		}
-		if plan != nil && r.repairDeletedTopics(plan) {
+		if plan != nil && r.repairDeletedTopics(plan, err) {
 			return errors.New("the restore is to be repeated after the repair that it has advised")
 		}
 		if plan != nil && (plan.Point.ID != r.point.ID || !plan.Exact) {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -107,22 +108,39 @@ func (x *inbox) checkWaitEnds() error {
 	if behind > time.Minute {
 		return nil
 	}
-	return within(patience+behind, func() error {
+	// The balancer may copy a replica meanwhile. That replica gets the whole time too, but no other replica gets longer.
+	type place struct {
+		node      int
+		partition *partitionState
+	}
+	firstSeen := map[place]time.Time{}
+	var overdue error
+	err := within(4*(patience+behind), func() (remaining error) {
 		x.w.check(false)
 		for _, p := range x.w.partitionsOf(inboxKind.name) {
 			for _, h := range x.w.hosts {
 				one := x.w.replicaAt(h.id, p.topic.id, p.id)
+				at := place{h.id, p}
 				if one == nil {
+					delete(firstSeen, at)
 					continue
+				}
+				if firstSeen[at].IsZero() {
+					firstSeen[at] = time.Now()
 				}
 				x.w.mu.Lock()
 				m := x.w.checker.mirrors[mirrorKey{h.now(), p}]
 				x.w.mu.Unlock()
 				if m != nil && len(m.entries) > 0 && !m.entries[len(m.entries)-1].control {
-					return fmt.Errorf("P21: node %d still has records of %s, want them deleted after the limit: %+v", h.id, p, one.Positions())
+					remaining = fmt.Errorf("P21: node %d still has records of %s, want them deleted after the limit: %+v", h.id, p, one.Positions())
+					if time.Since(firstSeen[at]) > patience+behind {
+						overdue = remaining
+						return nil
+					}
 				}
 			}
 		}
-		return nil
+		return remaining
 	})
+	return cmp.Or(overdue, err)
 }

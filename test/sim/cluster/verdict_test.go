@@ -18,7 +18,7 @@ type finding struct {
 	nodes      []int32
 	groups     []string
 	partitions []topicPartition
-	text       string // for the trace only
+	text       string // the summary and the evidence
 }
 
 // runDoctor returns the findings of `stele doctor`. It fails if doctor could not check everything.
@@ -120,6 +120,10 @@ func (w *world) explains(f finding) bool {
 	case "group-stopped":
 		return true // every run stops its consumers wherever they are, minutes before the verdict
 	case "group-stalled":
+		// The run has stopped all consumers, and doctor says that nothing fetches, or that it cannot see a member.
+		if strings.Contains(f.text, "no member fetches") || strings.Contains(f.text, "uses assign(), and is not a member") {
+			return true
+		}
 		// The members of the share group were stopped without leaving it. After a loss, queue.drain can leave records: it
 		// skips a tiered scenario, and does not wait for settled records that lost share state has made available again.
 		return !w.lossless && slices.Equal(f.groups, []string{shareGroup})
