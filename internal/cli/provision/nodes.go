@@ -9,8 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/stelelog/stele/internal/admin"
 )
 
 // A node's other ports follow from its client port: 9092 gives 9093, 9094, 9095 and 9644.
@@ -19,7 +17,7 @@ const (
 	controllerPortOffset = 1
 	publicPortOffset     = 2
 	brokersPortOffset    = 3
-	httpPortOffset       = admin.HTTPPortOffset
+	httpPortOffset       = 552
 )
 
 // redundancy is the number of voters and of replicas in a cluster of several nodes. It tolerates the loss of one node.

@@ -141,7 +141,8 @@ func (r *Rotation) planNextCA(caKey string) (err error) {
 	}
 	r.NextCA = r.ca.Certificates()
 	if r.has(nextCAKeyFile) {
-		if r.NextCAKey, err = readText(r.path(nextCAKeyFile)); err != nil {
+		r.NextCAKey, err = readText(r.path(nextCAKeyFile))
+		if err != nil {
 			return err
 		}
 	}

@@ -88,7 +88,8 @@ func (c *rotateCommand) run(caKey string) (err error) {
 	}
 	// After a preview, the key in a pipe could not be read again.
 	if c.rotation == nil {
-		if c.rotation, err = provision.OpenRotation(c.dir, caKey, c.useNewCA, time.Now()); err != nil {
+		c.rotation, err = provision.OpenRotation(c.dir, caKey, c.useNewCA, time.Now())
+		if err != nil {
 			return err
 		}
 	}

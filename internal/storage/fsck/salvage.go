@@ -107,7 +107,8 @@ func (s *salvage) endLastEpoch() error {
 		return nil
 	}
 	var err error
-	if s.epochs, _, err = s.epochs.Assign(s.unusedEpoch, lostFrom); err != nil {
+	s.epochs, _, err = s.epochs.Assign(s.unusedEpoch, lostFrom)
+	if err != nil {
 		return err
 	}
 	return leaderepoch.Write(s.fs, s.path(leaderepoch.CheckpointName), s.epochs)
