@@ -341,6 +341,5 @@ func (p *classic) leave(ctx context.Context, g *group, reason string) error {
 	m.MemberID, m.Reason = g.id, &reason
 	req.Members = append(req.Members, m)
 	g.id, p.generation = "", -1
-	_, err := req.RequestWith(ctx, g.c.client)
-	return err
+	return g.sendLeave(ctx, req)
 }

@@ -410,6 +410,20 @@ func (g *group) leave(ctx context.Context) error {
 	return err
 }
 
+// leaveRetryTime is for how long a failed request to leave is repeated. It is short, because a whole cluster may be down.
+const leaveRetryTime = 3 * time.Second
+
+// sendLeave sends a request to leave the group. Just after the coordinator has crashed, the client may give up at a refused
+// connection. Without another attempt, the other members would wait for this member's session timeout.
+func (g *group) sendLeave(ctx context.Context, req kmsg.Request) error {
+	retrying, cancel := context.WithTimeout(ctx, leaveRetryTime)
+	defer cancel()
+	return g.c.retry(retrying, func(context.Context) error {
+		_, err := g.c.client.Request(ctx, req) // one attempt may take longer, while the client waits for the next coordinator
+		return err
+	})
+}
+
 // flatten converts partitions by topic to a sorted list.
 func flatten(byTopic map[string][]int32) (partitions []TopicPartition) {
 	for topic, numbers := range byTopic {

@@ -275,8 +275,7 @@ func (p *nextGen) leave(ctx context.Context, g *group, _ string) error {
 		req.MemberEpoch = -2
 	}
 	p.epoch = 0
-	_, err := req.RequestWith(ctx, g.c.client)
-	return err
+	return g.sendLeave(ctx, req)
 }
 
 // findCoordinator returns the broker ID of the group coordinator.
