@@ -334,7 +334,7 @@ func TestSettingsMatchThoseOfKafka(t *testing.T) {
 				"client.telemetry.otlp.url", "client.telemetry.otlp.headers", "client.telemetry.max.bytes.per.second",
 				"ledger.topic.enable", "producer.id.max.count", "broker.unresponsive.timeout.ms",
 				"console.enable", "console.hosts", "console.listener.name", "console.remote.anonymous.enable",
-				"console.path.prefix", "console.read.only", "initial.scram.credentials",
+				"console.path.prefix", "console.read.only", "controller.certificate.listener.name", "initial.scram.credentials",
 				"console.remote.plaintext.enable", "console.schema.registry.url", "console.schema.registry.user.info",
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes", "log.flush.journal.bytes",
 				"log.scrub.bytes.per.second", "log.scrub.interval.ms", "log.dir.stall.timeout.ms", "log.max.small.segments",
