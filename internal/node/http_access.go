@@ -54,7 +54,13 @@ func (h *httpPart) principal(r *http.Request, ip net.IP) (security.Principal, er
 	case <-r.Context().Done():
 		return security.Anonymous, r.Context().Err()
 	}
-	identity, err := authn.VerifyPassword(h.security.credentials(), user, password)
+	var listeners []*authn.Server
+	for _, listener := range h.config.ClientListeners() {
+		if secured := h.security.secured(listener.Name); secured != nil && secured.Server() != nil {
+			listeners = append(listeners, secured.Server())
+		}
+	}
+	identity, err := authn.VerifyPassword(h.security.credentials(), user, password, listeners...)
 	if err != nil {
 		h.ledger.Record(h.logger, events.Entry{
 			Reason: events.AuthenticationFailed, Cause: err.Error(), Actor: "client at " + ip.String(),

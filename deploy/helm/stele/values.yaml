@@ -73,7 +73,7 @@ tls:
   secretName: ""
 
 # All listeners and the console require a login with SCRAM-SHA-512, and ACLs are enforced. The super users "node" and "admin"
-# are created at the installation.
+# are created at the installation. The password of "node" works only between the nodes.
 sasl:
   # If false, everyone who can connect can read, write and delete everything. This cannot change after the installation.
   enabled: true

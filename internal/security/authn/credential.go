@@ -89,6 +89,16 @@ func ParseScramCredential(text string) (*metadata.UserScramCredentialRecord, err
 	return h.credential(fields["name"], salted, salt, int32(iterations)), nil
 }
 
+// StoredKey returns the StoredKey of RFC 5802 for a mechanism with its code of KIP-554, or nil for an unknown code.
+func StoredKey(mechanism int8, password string, salt []byte, iterations int32) []byte {
+	for _, h := range scramHashes {
+		if h.id == mechanism {
+			return h.credential("", h.salted(password, salt, iterations), salt, iterations).StoredKey
+		}
+	}
+	return nil
+}
+
 // SaltPassword returns the SaltedPassword of RFC 5802 for a mechanism with its code of KIP-554, or nil for an unknown code.
 func SaltPassword(mechanism int8, password string, salt []byte, iterations int32) []byte {
 	for _, h := range scramHashes {

@@ -181,7 +181,7 @@ func (l *Listener) loadMechanism(
 	}
 	s := &scram{
 		scramHash: scramHashes[name], metadata: l.o.Metadata, clusterID: l.o.ClusterID,
-		tokenSecret: v.String(config.DelegationTokenSecretKey),
+		tokenSecret: v.String(config.DelegationTokenSecretKey), rejectedUser: m.options["rejectedUser"],
 	}
 	if l.o.Controller {
 		s.ownUser = m.options["username"]

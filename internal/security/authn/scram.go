@@ -75,6 +75,8 @@ type scram struct {
 	// each other before they can read the metadata log.
 	ownUser      string
 	ownPasswords []string // a second one while the nodes change their password
+	// rejectedUser is treated as unknown. It keeps the nodes' password from working on a listener for applications.
+	rejectedUser string
 
 	mu      sync.Mutex
 	derived map[string]*metadata.UserScramCredentialRecord // keys of tokens and of ownUser
@@ -131,8 +133,8 @@ func (s *scram) lookup(name string, token bool) scramAccount {
 	if token {
 		t, ok := image.DelegationTokens().Get(name)
 		// The creation was authorized for the owner's type and name, so another type must not log in as a user.
-		if ok && strings.HasPrefix(t.Owner, "User:") && s.tokenSecret != "" &&
-			time.Now().UnixMilli() <= t.ExpirationTimestamp {
+		isOfAcceptedUser := ok && strings.HasPrefix(t.Owner, "User:") && t.Owner != "User:"+s.rejectedUser
+		if isOfAcceptedUser && s.tokenSecret != "" && time.Now().UnixMilli() <= t.ExpirationTimestamp {
 			account.user = strings.TrimPrefix(t.Owner, "User:")
 			account.expires = time.UnixMilli(t.ExpirationTimestamp)
 			account.stored = &StoredCredential{metadata: s.metadata, tokenID: t.TokenID}
@@ -141,7 +143,7 @@ func (s *scram) lookup(name string, token bool) scramAccount {
 		}
 		return account
 	}
-	if stored, ok := image.ScramCredentials().Get(metadata.ScramKey{User: name, Mechanism: s.id}); ok {
+	if stored, ok := image.ScramCredentials().Get(metadata.ScramKey{User: name, Mechanism: s.id}); ok && name != s.rejectedUser {
 		account.stored = &StoredCredential{metadata: s.metadata, user: metadata.ScramKey{User: stored.Name, Mechanism: s.id}}
 		account.salt, account.iterations = stored.Salt, stored.Iterations
 		account.accepted = append(account.accepted, stored)
@@ -285,8 +287,16 @@ func (s *scram) verify(first clientFirst, account scramAccount, nonce, challenge
 }
 
 // VerifyPassword returns the principal of a user whose SCRAM credential matches password. It serves clients that cannot
-// use SCRAM itself, and takes several milliseconds of CPU time.
-func VerifyPassword(image *metadata.Image, user, password string) (Identity, error) {
+// use SCRAM itself, and takes several milliseconds of CPU time. A user whom one of the listeners rejects is rejected too.
+func VerifyPassword(image *metadata.Image, user, password string, listeners ...*Server) (Identity, error) {
+	rejects := func(listener *Server) bool {
+		for _, enabled := range listener.mechanisms {
+			if s, isSCRAM := enabled.mechanism.(*scram); isSCRAM && s.rejectedUser == user {
+				return true
+			}
+		}
+		return false
+	}
 	known := false
 	for _, h := range scramHashes {
 		stored, ok := image.ScramCredentials().Get(metadata.ScramKey{User: user, Mechanism: h.id})
@@ -294,7 +304,7 @@ func VerifyPassword(image *metadata.Image, user, password string) (Identity, err
 			stored = &metadata.UserScramCredentialRecord{Iterations: defaultIterations} // takes the same time
 		}
 		given := h.credential(user, h.salted(password, stored.Salt, stored.Iterations), stored.Salt, stored.Iterations)
-		if stored.Accepts(given.StoredKey) {
+		if stored.Accepts(given.StoredKey) && !slices.ContainsFunc(listeners, rejects) {
 			return Identity{Principal: userPrincipal(user)}, nil
 		}
 	}

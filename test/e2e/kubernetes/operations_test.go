@@ -123,11 +123,15 @@ func TestThePasswordsOfTheNodesAreReplacedWhileWritesContinue(t *testing.T) {
 	if fewestReady != 2 {
 		t.Errorf("at the worst time %d pods were ready, want 2", fewestReady)
 	}
-	for _, user := range []string{"node", "admin"} {
-		must(t, r.connect(r.service(), r.loginFile(user, r.secret("stele-users-2")[user+"-password"], ca)).Ping(t.Context()))
-		if r.connect(r.service(), r.loginFile(user, old[user+"-password"], ca)).Ping(t.Context()) == nil {
-			t.Errorf("the old password of %s still works, want it rejected", user)
-		}
+	logIn := func(user string, passwords map[string][]byte) error {
+		return r.connect(r.service(), r.loginFile(user, passwords[user+"-password"], ca)).Ping(t.Context())
+	}
+	must(t, logIn("admin", r.secret("stele-users-2")))
+	if logIn("admin", old) == nil || logIn("node", old) == nil {
+		t.Error("an old password still works, want it rejected")
+	}
+	if logIn("node", r.secret("stele-users-2")) == nil {
+		t.Error("the nodes' password works on the listener for applications, want it rejected")
 	}
 }
 

@@ -163,6 +163,11 @@ changes those in the running cluster, so that growing does not restart the only 
 {{- $_ := set $s (printf "listener.name.%s.scram-sha-512.sasl.jaas.config" .)
   (print "org.apache.kafka.common.security.scram.ScramLoginModule required username=\"node\" password=\"${env:NODE_PASSWORD}\"" $oldPassword ";") }}
 {{- end }}
+{{- /* The nodes' password works only on the two listeners above, which also require their certificate. */}}
+{{- range ternary (list "client") (list "client" "external") (empty $v.externalAccess.type) }}
+{{- $_ := set $s (printf "listener.name.%s.scram-sha-512.sasl.jaas.config" .)
+  "org.apache.kafka.common.security.scram.ScramLoginModule required rejectedUser=\"node\";" }}
+{{- end }}
 {{- end }}
 {{- with $v.tieredStorage.url }}
 {{- $s = merge $s (dict "remote.log.storage.system.enable" true "remote.log.storage.url" .) }}
@@ -198,9 +203,10 @@ app.kubernetes.io/name: stele-scaling
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* The client settings of commands in the pods. They act as a node, because the password of admin may have been changed. */}}
+{{/* The client settings of commands in the pods. They act as a node, because the password of admin may have been changed.
+So they use the listener between the nodes. */}}
 {{- define "stele.clientSettings" -}}
-bootstrap.servers={{ include "stele.service" . }}:9092
+bootstrap.servers={{ regexReplaceAll "[0-9]+@" (include "stele.voters" .) "" | replace ":9093" ":9091" }}
 security.protocol={{ include "stele.protocol" . }}
 {{- if .Values.tls.enabled }}
 ssl.keystore.type=PEM
