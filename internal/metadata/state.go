@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // This file has the state that Stele's own operations leave in the metadata. None of it is a setting, because a
@@ -28,6 +29,8 @@ type ClusterState struct {
 	Restoring bool
 	// ApplicationsAdmitted is set once a restore or an operator has ended the wait of an empty cluster.
 	ApplicationsAdmitted bool
+	// Revoked has the latest passwords that were deleted or replaced, the oldest first.
+	Revoked []extension.RevokedPassword `kafka:"tag=0"`
 }
 
 // Record returns the record that sets the state.

@@ -142,7 +142,7 @@ var layers = []layer{
 	{"admin/mirror", "chans admin access applications groups transactions call record metadata", 0},
 	{"admin/records", "chans admin brokers mirror record", 0},
 	{"admin/topics", "chans admin backup brokers groups history mirror call events metadata", 0},
-	{"admin/apply", "admin access applications topics desired call metadata security acl", 0},
+	{"admin/apply", "admin access applications mirror topics desired call metadata security acl", 0},
 	{"admin/payload", "", 0},
 	{"admin/search", "admin records payload record", 0},
 	{"admin/redrive", "chans admin records topics search record", 0},

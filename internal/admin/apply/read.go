@@ -19,11 +19,13 @@ import (
 	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/desired"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
 )
@@ -32,7 +34,7 @@ import (
 func Read(ctx context.Context, client *kgo.Client) (*desired.Cluster, error) {
 	cluster := &desired.Cluster{Topics: map[string]desired.Topic{}, Quotas: map[string]desired.Quota{}}
 	type reader func(context.Context, *kgo.Client, *desired.Cluster) error
-	for _, read := range []reader{readID, readTopics, readSettings, readApplications, readUsers, readACLs, readQuotas} {
+	for _, read := range []reader{readID, readTopics, readSettings, readApplications, readUsers, readACLs, readQuotas, readStandbyLink} {
 		limited, cancel := context.WithTimeout(ctx, admin.RequestTimeout)
 		err := read(limited, client, cluster)
 		cancel()
@@ -130,6 +132,7 @@ func readUsers(ctx context.Context, client *kgo.Client, cluster *desired.Cluster
 	if err != nil {
 		return err
 	}
+	delete(users, kafka.LinkUser)
 	cluster.Users = slices.Sorted(maps.Keys(users))
 	return nil
 }
@@ -143,7 +146,11 @@ func readACLs(ctx context.Context, client *kgo.Client, cluster *desired.Cluster)
 		return err
 	}
 	cluster.EnforcesACLs = true
+	ofLink := access.LinkACLs()
 	for _, e := range entries {
+		if slices.ContainsFunc(ofLink, func(own acl.Entry) bool { return own.MirrorACL() == e.MirrorACL() }) {
+			continue // no file declares these
+		}
 		cluster.ACLs = append(cluster.ACLs, desired.ACL{
 			Principal: e.Principal, Host: e.Host, Type: security.ResourceType(e.ResourceType),
 			Pattern:   desired.Pattern{Name: e.ResourceName, IsPrefix: e.PatternType == metadata.ACLPrefixed},
@@ -191,4 +198,13 @@ func readQuotas(ctx context.Context, client *kgo.Client, cluster *desired.Cluste
 		cluster.Quotas[quota.Name()] = quota
 	}
 	return nil
+}
+
+func readStandbyLink(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
+	if !cluster.StoresApplications {
+		return nil // such brokers have no standby links either
+	}
+	mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{})
+	cluster.StandbyLink = mirrors.StandbyLink()
+	return err
 }

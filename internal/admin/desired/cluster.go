@@ -24,6 +24,9 @@ type Cluster struct {
 	Applications       extension.Applications
 	Receivers          []string // the names of the receivers of notifications
 
+	// StandbyLink names the link from which the cluster gets its topics, users, applications, ACLs and quotas, if it is a standby.
+	StandbyLink string
+
 	// EnforcesACLs is false if the cluster has no authorizer.
 	EnforcesACLs bool
 	// SuperUsers has the principals of super.users. It is empty if the brokers do not show that setting.

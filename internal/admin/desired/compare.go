@@ -81,6 +81,8 @@ type Options struct {
 	KeepPasswords bool
 	// UnneededUsers are not created, because their clients do not log in.
 	UnneededUsers []string
+	// OnlyCheck is set if the plan will not be executed.
+	OnlyCheck bool
 }
 
 // Plan is the result of Compare. It must not be executed if it has Problems.
@@ -106,7 +108,19 @@ func Compare(file *File, cluster *Cluster, options Options) Plan {
 	c.compareUsers()
 	c.compareACLs()
 	c.compareQuotas()
+	c.checkStandby()
 	return c.Plan
+}
+
+// checkStandby rejects a plan that changes what a standby gets from its primary. A topic that was created here first would never
+// be mirrored.
+func (c *comparison) checkStandby() {
+	isCopied := func(change Change) bool { return change.Kind != OfClusterSetting && change.Kind != OfTopicSetting }
+	at := slices.IndexFunc(c.Changes, isCopied)
+	if c.cluster.StandbyLink != "" && !c.options.OnlyCheck && at >= 0 {
+		c.Problems.Add(c.Changes[at].Line, "this cluster is a standby, and gets the change %q from its primary; apply the file there "+
+			"first, and then here for the settings", c.Changes[at])
+	}
 }
 
 type comparison struct {

@@ -29,6 +29,8 @@ func (c *comparison) compareUsers() {
 		hasNewPassword := slices.Contains(c.options.ChangedPasswords, user.Name)
 		mayBeAdministrator := c.isAdministrator(principal) || !c.knowsAllAdministrators()
 		switch {
+		case user.Name == kafka.LinkUser:
+			c.Problems.Add(user.Line, "%s is the user of a standby's link, which `stele mirror` manages; choose another name", user.Name)
 		case user.isDescribed() && slices.Contains(c.cluster.SuperUsers, principal):
 			c.Problems.Add(user.Line, "%s is a super user, whom no ACL limits; choose another name", user.Name)
 		case hasNewPassword && c.options.KeepPasswords:

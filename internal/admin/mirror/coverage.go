@@ -1,17 +1,15 @@
 package mirror
 
 import (
+	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
@@ -46,51 +44,51 @@ func (p *promotion) findUncovered(ctx context.Context, compared []string) []exte
 	return slices.Concat(ofTopics.Differences, ofGroups.Differences, ofUsers)
 }
 
-// findUncoveredUsers names the users who could not log in to this cluster, or use it. They do not prevent a switchover,
-// because each site may have administrators and links of its own.
+// findUncoveredUsers names the users who could not log in to this cluster, or use it. Only a declared application prevents a
+// switchover, because each site may have administrators and links of its own.
 func (p *promotion) findUncoveredUsers(ctx context.Context) (differences []extension.MirrorDifference) {
-	report := func(format string, args ...any) {
-		differences = append(differences, extension.MirrorDifference{Kind: "acls", Detail: fmt.Sprintf(format, args...)})
+	atSource, sourceErr := access.Describe(ctx, p.source.client)
+	here, err := access.Describe(ctx, p.client)
+	if err := cmp.Or(sourceErr, err); err != nil {
+		return []extension.MirrorDifference{{Kind: "access", Detail: "could not compare the users: " + err.Error()}}
 	}
-	compare := func(what, command string, list func(context.Context, *kgo.Client) ([]string, error)) {
-		atSource, sourceErr := list(ctx, p.source.client)
-		here, err := list(ctx, p.client)
-		err = cmp.Or(sourceErr, err)
-		if errors.Is(err, kerr.SecurityDisabled) {
-			return // a cluster without an authorizer has no ACLs
+	isReported := map[string]bool{}
+	report := func(principal string, isCertain bool, problem, fix string) {
+		_, isApplication := atSource.Applications[strings.TrimPrefix(principal, "User:")]
+		d := extension.MirrorDifference{Kind: "access", Blocks: isApplication && (isCertain || p.link.Standby), Passes: p.link.Standby}
+		d.Detail = fmt.Sprintf("%s %s; if applications use that name, %s, or run `stele mirror update %s --standby`", principal,
+			problem, fix, p.name)
+		if p.link.Standby {
+			d.Detail = fmt.Sprintf("%s %s; allow more time, or see `stele mirror status`", principal, problem)
 		}
-		if err != nil {
-			report("could not compare which users have %s: %v", what, err)
-			return
-		}
-		for _, user := range atSource {
-			if _, isHere := slices.BinarySearch(here, user); !isHere {
-				report("%s has %s only at the source; if applications use that name, run `%s` here", user, what, command)
-			}
+		if !isReported[d.Detail] {
+			differences, isReported[d.Detail] = append(differences, d), true
 		}
 	}
-	compare("a password", "stele user create", usersWithPasswords)
-	compare("ACLs", "stele acl add", usersWithACLs)
+	storedKeys := map[metadata.ScramKey][]byte{}
+	for _, c := range here.Credentials {
+		storedKeys[metadata.ScramKey{User: c.User, Mechanism: c.Mechanism}] = c.StoredKey
+	}
+	for _, c := range atSource.Credentials {
+		switch key, exists := storedKeys[metadata.ScramKey{User: c.User, Mechanism: c.Mechanism}]; {
+		case !exists:
+			report("User:"+c.User, true, "has a password only at the source", "run `stele user create` here")
+		case !bytes.Equal(key, c.StoredKey):
+			// The same password has another hash if it was set in each cluster separately.
+			report("User:"+c.User, false, "may have another password here", "check that its password works here")
+		}
+	}
+	hasACL, hasAnyACL := map[extension.MirrorACL]bool{}, map[string]bool{}
+	for _, a := range here.ACLs {
+		hasACL[a], hasAnyACL[a.Principal] = true, true
+	}
+	for _, a := range atSource.ACLs {
+		// Any other link narrows the ACLs that it copies.
+		if !hasAnyACL[a.Principal] || (p.link.Standby && !hasACL[a]) {
+			report(a.Principal, true, "has ACLs only at the source", "run `stele acl add` here")
+		}
+	}
 	return differences
-}
-
-// usersWithPasswords returns the sorted principals that have a SCRAM credential.
-func usersWithPasswords(ctx context.Context, client *kgo.Client) (principals []string, err error) {
-	users, err := kadm.NewClient(client).DescribeUserSCRAMs(ctx)
-	for _, user := range users.Sorted() {
-		principals = append(principals, "User:"+user.User)
-	}
-	return principals, err
-}
-
-// usersWithACLs returns the sorted principals that an ACL names.
-func usersWithACLs(ctx context.Context, client *kgo.Client) (principals []string, err error) {
-	entries, err := access.ListACLs(ctx, client, access.AllACLs)
-	for _, entry := range entries {
-		principals = append(principals, entry.Principal)
-	}
-	slices.Sort(principals)
-	return slices.Compact(principals), err
 }
 
 func (p *promotion) findUncoveredTopics(ctx context.Context, c *MirrorComparison) error {

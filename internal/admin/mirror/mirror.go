@@ -313,6 +313,10 @@ func Create(
 		return link.Sync != nil && (link.Sync.LastContact >= 0 || link.Sync.Error != "")
 	})
 	if link, err := mirrors.Link(spec.Name); err == nil {
+		if link.Standby != spec.Standby {
+			return link, fmt.Errorf("the link %s copies no users, because a node runs release 0.1.0; upgrade all nodes, and run "+
+				"`stele mirror update %[1]s --standby`", link.Name)
+		}
 		return link, nil
 	}
 	// The link exists although the brokers do not show it now.

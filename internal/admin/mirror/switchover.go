@@ -31,6 +31,8 @@ type SwitchoverOptions struct {
 	// empty is taken from the source's existing link to this cluster. Without such a link, the name is that of this
 	// cluster's link with "-reverse", and the addresses are those that this cluster advertises to the client.
 	Reverse MirrorSpec
+	// NewLogin returns the Properties of a new reverse link that has none, if this cluster's link is a standby's. It may be nil.
+	NewLogin func() (map[string]string, error)
 }
 
 // SwitchedOver is the result of a switchover.
@@ -45,13 +47,14 @@ type SwitchedOver struct {
 // switchover is one call of SwitchOver or PreviewSwitchover.
 type switchover struct {
 	*promotion
-	reverse MirrorSpec
+	reverse  MirrorSpec
+	newLogin func() (map[string]string, error)
 }
 
 func newSwitchover(client *kgo.Client, link string, options SwitchoverOptions) *switchover {
 	p := newPromotion(client, link, PromoteOptions{Source: options.Source, Timeout: options.Timeout, Progress: options.Progress})
 	p.isSwitchover = true
-	return &switchover{promotion: p, reverse: options.Reverse}
+	return &switchover{promotion: p, reverse: options.Reverse, newLogin: options.NewLogin}
 }
 
 // SwitchOver makes this cluster the primary and the link's source, which must be Stele, its standby. The source turns
@@ -167,12 +170,21 @@ func (s *switchover) defineReverseLink(ctx context.Context) error {
 	// Without the link's retention, which would delete records that the source has kept so far.
 	settings := extension.MirrorSettings{
 		Topics: s.link.Topics, Groups: s.link.Groups, ACLs: s.link.ACLs, BytesPerSecond: s.link.BytesPerSecond,
+		Standby: s.link.Standby,
 	}
 	if existing, err := s.source.before.Link(s.reverse.Name); err == nil {
 		if existing.SourceClusterID != s.mirrors.clusterID {
 			return fmt.Errorf("the source's link %s mirrors another cluster; give a new name with --reverse-name", existing.Name)
 		}
 		settings = existing.MirrorSettings
+		if s.link.Standby {
+			// The existing link may be from before the pair kept its users equal.
+			settings.Standby, settings.ACLs = true, false
+		}
+	} else if needsLogin := s.link.Standby && s.reverse.Properties == nil; needsLogin && s.newLogin != nil {
+		if s.reverse.Properties, err = s.newLogin(); err != nil {
+			return err
+		}
 	}
 	if len(s.reverse.Bootstrap) > 0 {
 		settings.Bootstrap = s.reverse.Bootstrap

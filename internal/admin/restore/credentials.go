@@ -51,9 +51,9 @@ func (r *Restore) planCredentials(ctx context.Context) error {
 		}
 		restored = append(restored, c)
 	}
-	r.settings.Credentials = restored
+	r.settings.Credentials, r.revoked = restored, latest.Revoked
 	if len(deleted) > 0 {
-		r.warn("these users were deleted after the restore point, and stay deleted: %s", listUsers(deleted))
+		r.warn("these users were deleted after the restore point, or left out by an earlier restore, and stay deleted: %s", listUsers(deleted))
 	}
 	if len(changed) > 0 {
 		r.warn("these users got a new password after the restore point, and keep it: %s; if an intruder may have set it, "+
@@ -131,19 +131,15 @@ func (r *Restore) restoreCredentials(ctx context.Context) error {
 			return fmt.Errorf("restore the SCRAM credentials: %w", err)
 		}
 	}
-	return nil
+	if len(r.revoked) == 0 {
+		return nil
+	}
+	return r.send(ctx, extension.Restore{Revoked: r.revoked})
 }
 
 func storedForm(credentials []credential) (stored []extension.StoredCredential) {
 	for _, c := range credentials {
-		one := extension.StoredCredential{
-			User: c.Name, Mechanism: c.Mechanism, Iterations: c.Iterations, Salt: c.Salt, StoredKey: c.StoredKey,
-			ServerKey: c.ServerKey,
-		}
-		if old := c.OldPassword(); old != nil {
-			one.OldStoredKey, one.OldServerKey = old.StoredKey, old.ServerKey
-		}
-		stored = append(stored, one)
+		stored = append(stored, c.Stored())
 	}
 	return stored
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -198,7 +199,11 @@ func (r *Restore) finish(ctx context.Context) error {
 		finished = finished[partitionBatch:]
 	}
 	last := extension.Restore{Finished: finished, Credentials: storedForm(r.outdatedFirstUsers), ReplacedKeys: r.firstKeys}
-	if err := r.send(ctx, last); err != nil {
+	err := r.send(ctx, last)
+	// The request revokes the password with which this command has logged in, so a broker may close the connection before it
+	// responds. A repetition then cannot log in, which shows that the request has succeeded.
+	isLockedOut := len(r.outdatedFirstUsers) > 0 && access.IsAuthenticationFailure(err)
+	if err != nil && !isLockedOut {
 		return fmt.Errorf("finish the restore: %w", err)
 	}
 	for _, c := range r.outdatedFirstUsers {

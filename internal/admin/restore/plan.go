@@ -132,8 +132,9 @@ type Restore struct {
 	// outdatedFirstUsers replace the cluster's credentials that have one of firstKeys; see tier.Snapshot.FirstCredentials.
 	outdatedFirstUsers []credential
 	firstKeys          [][]byte
-	leftOut            []tier.TopicDefinition // the store's topics that a cluster which takes it over will not have
-	offsets            map[string][]offset    // to set, by group
+	revoked            []extension.RevokedPassword // by the old cluster
+	leftOut            []tier.TopicDefinition      // the store's topics that a cluster which takes it over will not have
+	offsets            map[string][]offset         // to set, by group
 }
 
 // Plan reads the store and checks that the cluster can be restored from it. It changes neither. The cluster must

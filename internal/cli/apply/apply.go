@@ -25,6 +25,7 @@ import (
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/cli/command"
+	"github.com/stelelog/stele/internal/cli/provision"
 	topicscmd "github.com/stelelog/stele/internal/cli/topics"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/dialcheck"
@@ -43,6 +44,7 @@ type applyCommand struct {
 	keepsPasswords bool
 
 	file           *desired.File
+	site           provision.Site    // from beside the file
 	givenPasswords map[string]string // by user, from passwordFile and passwordEnv
 	revoked        map[string]bool   // the deleted users whose stored password must be replaced, as of the last plan
 	// previewed has the deletions that the user was asked about. It is nil unless there was a preview.
@@ -136,6 +138,10 @@ func (c *applyCommand) load(getenv func(string) string) error {
 	c.file, err = desired.Parse(text)
 	if err != nil {
 		return err
+	}
+	c.site, err = provision.ReadSite(filepath.Dir(c.path))
+	if err != nil {
+		return command.AsUsage(err)
 	}
 	return c.readGivenPasswords(getenv)
 }
@@ -256,12 +262,21 @@ func (c *applyCommand) plan(ctx context.Context, client *kgo.Client) (plan desir
 	c.checkIssuedLogins(&users, issued, cluster)
 	plan = desired.Compare(c.file, cluster, desired.Options{
 		Prune: c.prune, DeleteRecords: c.deleteRecords, ChangedPasswords: users.changed, UnneededUsers: users.unneeded,
-		KeepPasswords: c.keepsPasswords,
+		KeepPasswords: c.keepsPasswords, OnlyCheck: c.check,
 	})
+	if err := c.checkRevokedPasswords(ctx, client, &plan); err != nil {
+		return plan, users, err
+	}
 	c.explainNewPasswords(plan.Changes)
+	if cluster.StandbyLink != "" && !c.site.Includes(cluster.ID) {
+		users.working = nil // the client files must keep leading to the primary
+	}
+	if len(plan.Changes) == 0 && !c.check {
+		plan.Warnings = append(plan.Warnings, c.checkSharedName(ctx, cluster)...)
+	}
 	plan.Problems = append(plan.Problems, users.problems...)
 	plan.Warnings = append(plan.Warnings, users.warnings...)
-	if c.scramMechanism() != "" {
+	if c.ScramMechanism() != "" {
 		rotations, _, _ := access.ListRotations(ctx, client) // Apache Kafka and release 0.1.0 have none
 		if names := slices.Sorted(maps.Keys(rotations)); len(names) > 0 {
 			plan.Warnings = append(plan.Warnings, fmt.Sprintf("The old passwords of %s still work. Once the applications have the "+
@@ -318,7 +333,7 @@ func (c *applyCommand) attempt(ctx context.Context, client *kgo.Client) error {
 
 func (c *applyCommand) newExecutor(client *kgo.Client, plan desired.Plan) *apply.Executor {
 	return &apply.Executor{
-		Client: client, Changes: plan.Changes, Password: c.passwordToSet, Mechanisms: c.scramMechanisms(),
+		Client: client, Changes: plan.Changes, Password: c.passwordToSet, Mechanisms: c.ScramMechanisms(),
 		DeleteTopics: func(ctx context.Context, topics []string) error {
 			// The report lists the deleted topics, so only the notes on undeleting them are wanted.
 			notesOnly := &command.Env{Out: io.Discard, Err: c.Err}

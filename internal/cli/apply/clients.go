@@ -3,6 +3,7 @@ package apply
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -12,15 +13,13 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strings"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/desired"
-	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/cli/properties"
 	"github.com/stelelog/stele/internal/cli/provision"
 	"github.com/stelelog/stele/internal/protocol/extension"
-	"github.com/stelelog/stele/internal/security/authn"
 )
 
 // The files that stele apply writes for each user.
@@ -48,13 +47,12 @@ func (c *applyCommand) checkClientsDir() error {
 	return os.Remove(probe)
 }
 
-// writeClientFiles writes the files of the users who can log in, and returns their directories. The files lead to the
-// listener that the command itself uses.
+// writeClientFiles writes the files of the users who can log in, and returns their directories.
 func (c *applyCommand) writeClientFiles(users logins) (directories []string, err error) {
 	if c.clientsDir == "" || len(users.working) == 0 {
 		return nil, nil
 	}
-	listener, err := c.ownListener()
+	listener, err := c.listenerOfClients(users.clusterID)
 	if err := errors.Join(err, c.checkClientsDir()); err != nil {
 		return nil, err
 	}
@@ -80,31 +78,34 @@ func (c *applyCommand) writeClientFiles(users logins) (directories []string, err
 	return directories, nil
 }
 
-// clientListener is what every client must know about a listener.
-type clientListener struct {
-	bootstrap, protocol string
-	mechanism           string // "" without SASL
-	authorities         string // in PEM; "" without TLS, or for the CAs of the operating system
+// clientListener is the listener to which client files lead.
+type clientListener struct{ command.Listener }
+
+// listenerOfClients returns the listener that the command itself uses. If the cluster has a name that it shares with a standby,
+// that name replaces the command's address.
+func (c *applyCommand) listenerOfClients(clusterID string) (clientListener, error) {
+	listener, err := c.OwnListener()
+	listener.Authorities = c.currentAuthorities(listener.Authorities)
+	if c.site.Includes(clusterID) && c.site.SharedName != "" {
+		listener.Bootstrap = c.site.SharedName
+	}
+	return clientListener{listener}, err
 }
 
-func (c *applyCommand) ownListener() (listener clientListener, err error) {
-	given, _, err := c.ClientProperties()
-	if err != nil {
-		return listener, err
+// checkSharedName returns a warning unless the address in the client files leads to the cluster.
+func (c *applyCommand) checkSharedName(ctx context.Context, cluster *desired.Cluster) (warnings []string) {
+	if !c.site.Includes(cluster.ID) || c.site.SharedName == "" || c.clientsDir == "" || cluster.StandbyLink != "" {
+		return nil
 	}
-	given, err = config.ExpandClient(given, config.Sources{Env: os.Environ(), ReadFile: os.ReadFile})
-	if err != nil {
-		return listener, err
+	ctx, cancel := context.WithTimeout(ctx, admin.QueryTimeout)
+	defer cancel()
+	reached, err := c.Settings.TryServer(ctx, c.site.SharedName)
+	if err == nil && admin.StringOrEmpty(reached.ClusterID) == cluster.ID {
+		return nil
 	}
-	credentials, err := authn.NewClient(given, authn.Env{})
-	if err != nil {
-		return listener, err
-	}
-	defer credentials.Close()
-	return clientListener{
-		bootstrap: strings.Join(c.Settings.Bootstrap, ","), protocol: credentials.Protocol.String(),
-		mechanism: c.scramMechanism(), authorities: c.currentAuthorities(credentials.TrustedPEM()),
-	}, nil
+	return []string{fmt.Sprintf("The client files have the address %s, which does not lead to this cluster from here (%v). Before you "+
+		"hand them out, point that name at the primary's nodes, and run install.sh for each node.", c.site.SharedName,
+		cmp.Or(err, errors.New("another cluster responds")))}
 }
 
 // currentAuthorities returns the CAs that clients must trust, given those that the command trusts. If `stele init` has written
@@ -116,7 +117,8 @@ func (c *applyCommand) currentAuthorities(own string) string {
 	isOfInit := !bytes.Contains(ofCluster, []byte("PRIVATE KEY"))
 	for block, rest := pem.Decode([]byte(own)); isOfInit && block != nil; block, rest = pem.Decode(rest) {
 		if bytes.Contains(ofCluster, pem.EncodeToMemory(block)) {
-			return string(ofCluster)
+			// While the CA is being replaced, one site can have the new CA and the other site the old CA.
+			return provision.JoinAuthorities(string(ofCluster), c.site.OtherAuthorities())
 		}
 	}
 	return own
@@ -126,20 +128,20 @@ func (c *applyCommand) currentAuthorities(own string) string {
 func (l clientListener) clientFiles(user desired.User, password, dir string) map[string]string {
 	// The YAML file belongs in version control, and the passwords beside it do not.
 	files := map[string]string{".gitignore": "*\n"}
-	java := map[string]string{"bootstrap.servers": l.bootstrap, "security.protocol": l.protocol}
+	java := map[string]string{"bootstrap.servers": l.Bootstrap, "security.protocol": l.Protocol}
 	librdkafka := maps.Clone(java)
-	if l.mechanism != "" {
+	if l.Mechanism != "" {
 		files["password"] = password + "\n"
-		java["sasl.mechanism"] = l.mechanism
-		java["sasl.jaas.config"] = properties.JAASConfig(l.mechanism, user.Name, password)
-		librdkafka["sasl.mechanism"] = l.mechanism
+		java["sasl.mechanism"] = l.Mechanism
+		java["sasl.jaas.config"] = properties.JAASConfig(l.Mechanism, user.Name, password)
+		librdkafka["sasl.mechanism"] = l.Mechanism
 		librdkafka["sasl.username"] = user.Name
 		librdkafka["sasl.password"] = password
 	}
-	if l.authorities != "" {
-		files[clientCAFile] = l.authorities
+	if l.Authorities != "" {
+		files[clientCAFile] = l.Authorities
 		java["ssl.truststore.type"] = "PEM"
-		java["ssl.truststore.certificates"] = l.authorities
+		java["ssl.truststore.certificates"] = l.Authorities
 		librdkafka["ssl.ca.location"] = filepath.Join(dir, clientCAFile)
 	}
 	files[javaClientFile] = header + properties.Format(java)

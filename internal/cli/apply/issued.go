@@ -2,6 +2,7 @@ package apply
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"io/fs"
 	"os"
@@ -9,6 +10,11 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/desired"
 )
 
@@ -65,6 +71,8 @@ func (c *applyCommand) checkIssuedLogins(result *logins, issued map[string]issue
 		}
 		given, isGiven := c.givenPasswords[user.Name]
 		switch {
+		case login.clusterID != cluster.ID && c.site.Includes(login.clusterID) && c.site.Includes(cluster.ID):
+			// The other site has issued the password, which this site must get too. checkRevokedPasswords finds a deleted user.
 		case login.clusterID != cluster.ID:
 			result.problems.Add(user.Line, "the client files of %s belong to cluster %s, and this is cluster %s; give each cluster "+
 				"its own directory with --clients, or delete %s to get a new password", user.Name,
@@ -76,10 +84,42 @@ func (c *applyCommand) checkIssuedLogins(result *logins, issued map[string]issue
 		case !isGiven:
 			c.revoked[user.Name] = true
 		case given == login.password:
-			result.problems.Add(user.Line, "user %s was deleted, and its old password must not work again; put a new password "+
-				"into %s", user.Name, user.PasswordFile+user.PasswordEnv)
+			// Apache Kafka and release 0.1.0 do not remember the passwords that they have revoked.
+			c.revoked[user.Name] = true
 		}
 	}
+}
+
+// checkRevokedPasswords keeps a plan from setting a password that was revoked. A generated password is replaced, and a given password
+// is a problem. The cluster decides, because a run in a pipeline or in Kubernetes has no client files from earlier runs.
+func (c *applyCommand) checkRevokedPasswords(ctx context.Context, client *kgo.Client, plan *desired.Plan) error {
+	setsPassword := func(change desired.Change) bool {
+		return change.Kind == desired.OfUser && change.Action != desired.Delete
+	}
+	if !slices.ContainsFunc(plan.Changes, setsPassword) {
+		return nil
+	}
+	described, err := access.Describe(ctx, client)
+	// A client that is denied cannot set a password either.
+	if err != nil && !admin.IsRejection(err) && !applications.IsUnsupported(err) {
+		return err
+	}
+	for _, user := range c.file.Users {
+		if !slices.ContainsFunc(plan.Changes, func(change desired.Change) bool { return setsPassword(change) && change.Name == user.Name }) {
+			continue
+		}
+		password, isGiven := c.givenPasswords[user.Name]
+		if !isGiven {
+			password, _ = c.storedPassword(user.Name) // readIssuedLogins has reported any error
+		}
+		c.revoked[user.Name] = c.revoked[user.Name] || access.IsRevoked(described.Revoked, user.Name, password)
+		if c.revoked[user.Name] && isGiven {
+			plan.Problems.Add(user.Line, "this password of %s was revoked, when the user was deleted or got another password, and must "+
+				"not work again; put a new password into %s", user.Name, user.PasswordFile+user.PasswordEnv)
+			delete(c.revoked, user.Name)
+		}
+	}
+	return nil
 }
 
 // explainNewPasswords tells, in the creation of each user who was deleted, that the user's old client files stay useless.

@@ -12,7 +12,6 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
@@ -60,21 +59,6 @@ func (c *applyCommand) readGivenPasswords(getenv func(string) string) error {
 	return problems.Err()
 }
 
-// scramMechanism returns the mechanism with which the command logs in, or "" if that is not SCRAM.
-func (c *applyCommand) scramMechanism() string {
-	if len(c.Settings.SASL) == 0 || !strings.HasPrefix(c.Settings.SASL[0].Name(), "SCRAM-") {
-		return ""
-	}
-	return c.Settings.SASL[0].Name()
-}
-
-// scramMechanisms returns the mechanisms of a new user: the one that is known to be enabled, or else both.
-func (c *applyCommand) scramMechanisms() []kadm.ScramMechanism {
-	both := []kadm.ScramMechanism{kadm.ScramSha512, kadm.ScramSha256}
-	own := c.scramMechanism()
-	return slices.DeleteFunc(both, func(m kadm.ScramMechanism) bool { return own != "" && m.String() != own })
-}
-
 // logins is what is known about the passwords of the file's users.
 type logins struct {
 	clusterID string
@@ -88,7 +72,7 @@ type logins struct {
 // checkLogins logs in as each existing user whose password is at hand. Brokers reveal nothing else about a password.
 func (c *applyCommand) checkLogins(ctx context.Context, cluster *desired.Cluster) (logins, error) {
 	result := logins{clusterID: cluster.ID, working: map[string]string{}}
-	if c.scramMechanism() == "" {
+	if c.ScramMechanism() == "" {
 		c.assumeLogins(&result, cluster)
 		return result, nil
 	}
@@ -130,7 +114,7 @@ func (c *applyCommand) checkLogins(ctx context.Context, cluster *desired.Cluster
 func (c *applyCommand) logIn(ctx context.Context, address, user, password string) error {
 	auth := scram.Auth{User: user, Pass: password}
 	mechanism := auth.AsSha512Mechanism()
-	if c.scramMechanism() == config.MechanismScram256 {
+	if c.ScramMechanism() == config.MechanismScram256 {
 		mechanism = auth.AsSha256Mechanism()
 	}
 	asUser := &command.ClientSettings{

@@ -41,8 +41,8 @@ until stele user finish-rotation, so you can restart the applications at any tim
 
 With --leaked, the old password stops working at once, and its connections are closed.
 
-If an entry has passwordFile or passwordEnv, put the new password there first. If you have a standby
-with the same users, run the same command there too; it then gets the same new password.`,
+If an entry has passwordFile or passwordEnv, put the new password there first. A standby gets the
+new password from its link. For a link without --standby, run the same command there too.`,
 		Example: `  stele user rotate shop --file production/cluster.yaml
   stele user rotate --all --file production/cluster.yaml
   stele user rotate ann --leaked --file production/cluster.yaml`,
@@ -114,7 +114,7 @@ func (c *rotateCommand) showPreview(users []desired.User) error {
 }
 
 func (c *rotateCommand) rotateAll(ctx context.Context, client *kgo.Client, users []desired.User) error {
-	if c.scramMechanism() == "" {
+	if c.ScramMechanism() == "" {
 		return command.Usagef("this command must itself log in with SCRAM, so that it can try the users' passwords")
 	}
 	if err := c.checkClientsDir(); err != nil {
@@ -229,7 +229,9 @@ func (c *rotateCommand) canLogIn(ctx context.Context, user, password string) (bo
 
 func (c *rotateCommand) belongsToOtherCluster(clusterID, user string) bool {
 	written, err := os.ReadFile(filepath.Join(c.clientDir(user), clusterIDFile))
-	return err == nil && strings.TrimSpace(string(written)) != clusterID
+	owner := strings.TrimSpace(string(written))
+	isOtherSite := c.site.Includes(owner) && c.site.Includes(clusterID)
+	return err == nil && owner != clusterID && !isOtherSite
 }
 
 // writeUnlessOfOtherCluster writes a user's client files. At a standby, that would give them the standby's address.

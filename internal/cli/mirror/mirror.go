@@ -3,9 +3,11 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -49,9 +51,11 @@ type linkFlags struct {
 	source         []string
 	sourceConfig   string
 	topics, groups string
-	acls           bool
-	throttle       reassign.Rate
-	retention      time.Duration
+	acls, standby  bool
+	// sourceAdmin is the file of --source-command-config.
+	sourceAdmin string
+	throttle    reassign.Rate
+	retention   time.Duration
 }
 
 func (f *linkFlags) register(cmd *cobra.Command) {
@@ -63,6 +67,9 @@ func (f *linkFlags) register(cmd *cobra.Command) {
 		"regular expression for the whole names of the topics to mirror (default all)")
 	flags.StringVar(&f.groups, "groups", "", "regular expression for the groups whose offsets to copy (default all)")
 	flags.BoolVar(&f.acls, "acls", false, "also copy the ACLs, as far as they apply to what is mirrored")
+	flags.BoolVar(&f.standby, "standby", false, "also keep users, applications, ACLs and quotas equal to those of a Stele source")
+	flags.StringVar(&f.sourceAdmin, "source-command-config", "",
+		"client properties file of an administrator of a Stele source, with which the link gets a new login there")
 	flags.DurationVar(&f.retention, "retention", 0,
 		"delete mirrored records at this age, such as 48h, even if the source keeps them; 0 turns that off")
 	flags.Var(&f.throttle, "throttle", "limit on what all brokers together fetch per second, such as 50MB, or off")
@@ -91,11 +98,32 @@ func linkSpec(
 	if given("acls") {
 		spec.ACLs = f.acls
 	}
+	if given("standby") {
+		spec.Standby = f.standby
+		spec.ACLs = f.acls // a standby has all ACLs anyway
+	}
 	if given("retention") {
 		spec.RetentionMs = f.retention.Milliseconds()
 	}
 	if given("throttle") {
 		spec.BytesPerSecond = int64(f.throttle)
+	}
+	adminFile := f.sourceAdmin
+	if isNewStandby := spec.Standby && len(settings.Bootstrap) == 0; isNewStandby && !given("source-config") {
+		adminFile = cmp.Or(adminFile, otherSitesAdmin(e))
+	}
+	if adminFile != "" {
+		if given("source-config") {
+			return spec, command.Usagef("give the link's login either with --source-config or with --source-command-config")
+		}
+		ofAdmin, err := command.ReadProperties(adminFile)
+		if err != nil {
+			return spec, command.Usagef("--source-command-config: %w", err)
+		}
+		if len(spec.Bootstrap) == 0 {
+			spec.Bootstrap = config.SplitList(ofAdmin["bootstrap.servers"])
+		}
+		f.sourceAdmin = adminFile
 	}
 	if len(spec.Bootstrap) == 0 {
 		return spec, command.Usagef("%s: --source is missing; give the other cluster's address as host:port",
@@ -105,6 +133,15 @@ func linkSpec(
 		return spec, command.Usagef("%s: %s", command.ShortPath(cmd), err.Message)
 	}
 	return spec, nil
+}
+
+// logIn gives spec a new login at its source, if the flags name the source's administrator. Call it after linkSpec. The earlier
+// password stops working, so a preview must not call it for a link that exists.
+func (f *linkFlags) logIn(ctx context.Context, e *command.Env, spec *mirror.MirrorSpec) error {
+	if f.sourceAdmin == "" {
+		return nil
+	}
+	return logInToSource(ctx, e, f.sourceAdmin, spec)
 }
 
 // readLinkProperties sets the properties of spec from the file that a flag names, and its address unless it has one.
@@ -139,10 +176,15 @@ func newMirrorCreate(e *command.Env) *cobra.Command {
 topics, including those that the source gets later. Internal topics are never mirrored, and others whose
 names start with two underscores only if --topics matches them.
 
-At the source, the link needs READ, DESCRIBE and DESCRIBE_CONFIGS on the topics, and DESCRIBE and
+With --standby, the link also keeps this cluster's users, applications, ACLs and quotas equal to the
+source's, and replaces those that exist here. It gets a login of its own if --source-command-config names
+the source's administrator. That is the default for a pair from stele init --standby-of.
+
+Any other link needs, at the source, READ, DESCRIBE and DESCRIBE_CONFIGS on the topics, and DESCRIBE and
 DESCRIBE_CONFIGS on the groups and on the cluster. The properties of --source-config, and the key stores
 that they name, are stored in this cluster's metadata. No command shows them.`,
 		Example: `  stele mirror create east --source kafka.east.example.com:9092
+  stele mirror create east --standby --command-config standby/admin.properties
   stele mirror create msk --source b-1.example.com:9098 --source-config msk.properties
   stele mirror create orders --source kafka.east.example.com:9092 --topics 'orders.*' --throttle 50MB`,
 		Args: cobra.ExactArgs(1),
@@ -152,7 +194,7 @@ that they name, are stored in this cluster's metadata. No command shows them.`,
 				return err
 			}
 			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
-				link, err := mirror.Create(ctx, client, spec)
+				link, err := createLink(ctx, e, client, &f, spec)
 				if err != nil {
 					return err
 				}
@@ -171,6 +213,37 @@ that they name, are stored in this cluster's metadata. No command shows them.`,
 	}
 	f.register(cmd)
 	return e.VerboseFlag(cmd)
+}
+
+// createLink is mirror.Create, with the login and the preparations of a standby.
+func createLink(
+	ctx context.Context, e *command.Env, client *kgo.Client, f *linkFlags, spec mirror.MirrorSpec,
+) (none extension.MirrorLinkStatus, _ error) {
+	if !spec.Standby && f.sourceAdmin == "" {
+		return mirror.Create(ctx, client, spec)
+	}
+	mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{})
+	if err != nil {
+		return none, err
+	}
+	existing, missing := mirrors.Link(spec.Name)
+	isRepeated := missing == nil && reflect.DeepEqual(existing.MirrorSettings, spec.MirrorSettings)
+	// The new password would lock the existing link out.
+	if other := cmp.Or(existing.Name, mirrors.StandbyLink()); other != "" && !isRepeated {
+		return none, fmt.Errorf("this cluster has the link %s already; change it with `stele mirror update`", other)
+	}
+	if err := f.logIn(ctx, e, &spec); err != nil {
+		return none, err
+	}
+	if isRepeated {
+		return existing, mirror.Update(ctx, client, spec)
+	}
+	if spec.Standby {
+		if err := deleteUnusedNamesakes(ctx, e, client, spec); err != nil {
+			return none, err
+		}
+	}
+	return mirror.Create(ctx, client, spec)
 }
 
 func newMirrorUpdate(e *command.Env) *cobra.Command {
@@ -206,6 +279,9 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 				if confirm.Previewing {
 					return previewLinkUpdate(e, confirm, link, spec.RetentionMs)
 				}
+				if err := f.logIn(ctx, e, &spec); err != nil {
+					return err
+				}
 				if err := mirror.Update(ctx, client, spec); err != nil {
 					return err
 				}
@@ -235,8 +311,8 @@ func previewLinkUpdate(
 }
 
 func (*linkFlags) anyGiven(cmd *cobra.Command) bool {
-	return slices.ContainsFunc([]string{"source", "source-config", "topics", "groups", "acls", "retention", "throttle"},
-		cmd.Flags().Changed)
+	names := []string{"source", "source-config", "source-command-config", "topics", "groups", "acls", "standby", "retention", "throttle"}
+	return slices.ContainsFunc(names, cmd.Flags().Changed)
 }
 
 const mirrorTopicUsage = "only this topic of the link; may be repeated"
@@ -355,7 +431,10 @@ earlier failover, no flags are needed.`,
 				}
 				existing, _ := mirrors.Link(args[0]) // without one, the flags define it
 				spec, err = linkSpec(e, cmd, &f, args[0], existing.MirrorSettings)
-				return err
+				if err != nil {
+					return err
+				}
+				return f.logIn(ctx, e, &spec)
 			})
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -28,7 +28,7 @@ func (f *sourceFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringSliceVar(&f.bootstrap, "source", nil,
 		"bootstrap servers at which this command reaches a Stele source (default those of the link)")
 	cmd.Flags().StringVar(&f.commandConfig, "source-command-config", "",
-		"client properties file of an administrator of a Stele source")
+		"client properties file of an administrator of a Stele source (default that of the other site from stele init)")
 }
 
 // sourceConnector returns the connector for the flags. It never uses the credentials for this cluster: whoever may
@@ -38,7 +38,7 @@ func sourceConnector(ctx context.Context, e *command.Env, f *sourceFlags) mirror
 		ctx, abort := context.WithCancelCause(ctx)
 		defer abort(nil)
 		source := &command.Env{
-			Err: e.Err, Bootstrap: bootstrap, CommandConfig: cmp.Or(f.commandConfig, os.DevNull), Abort: abort,
+			Err: e.Err, Bootstrap: bootstrap, CommandConfig: cmp.Or(f.commandConfig, otherSitesAdmin(e), os.DevNull), Abort: abort,
 		}
 		if len(f.bootstrap) > 0 {
 			source.Bootstrap = f.bootstrap

@@ -200,6 +200,9 @@ func printLinkDetails(e *command.Env, link extension.MirrorLinkStatus) {
 		// The source hides the groups without an error, so this is the only sign of a missing ACL.
 		selects[1] += ", at present none that it may describe"
 	}
+	if link.Standby {
+		selects = append(selects, "users, applications, ACLs and quotas")
+	}
 	if link.ACLs {
 		selects = append(selects, "ACLs")
 	}
@@ -381,7 +384,7 @@ func printMirrorProblems(e *command.Env, problems []extension.MirrorProblem) {
 	subjects := map[string][2]string{ // for one name, and for all
 		"topic": {"topic ", "topics"}, "settings": {"settings of topic ", "topic settings"},
 		"group": {"offsets of group ", "group offsets"}, "acls": {"an ACL on ", "ACLs"},
-		"group-settings": {"settings of group ", "group settings"},
+		"group-settings": {"settings of group ", "group settings"}, "access": {"", "users, ACLs and quotas"},
 	}
 	var lines []string
 	for _, p := range problems {

@@ -16,7 +16,7 @@ import (
 func newMirrorSwitchover(e *command.Env) *cobra.Command {
 	var o mirror.SwitchoverOptions
 	var source sourceFlags
-	var reverseConfig string
+	var reverseConfig, clientsDir string
 	confirm := &command.Confirmation{
 		Question: "Switch over? The applications wait until their address leads to this cluster.",
 	}
@@ -26,7 +26,7 @@ func newMirrorSwitchover(e *command.Env) *cobra.Command {
 		Long: `Make this cluster the primary, and the source of the link its standby, without losing anything. The
 command lets the source's open transactions end, stops its writes, compares the clusters as stele mirror
 promote does, promotes the topics, moves the transactional IDs, and reverses the link. It needs ALTER and
-DESCRIBE on both clusters.
+DESCRIBE on both clusters. It first checks that each declared application could log in here.
 
 The old source turns all applications away from then on, and they retry. Point their bootstrap address at
 this cluster as soon as the command has succeeded, and they continue here.
@@ -48,11 +48,20 @@ The two clusters never both accept writes. If the command was interrupted, repea
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
 				o.Source, o.Progress = sourceConnector(ctx, e, &source), waitingProgress(e)
-				if confirm.Previewing {
+				o.NewLogin = func() (map[string]string, error) { return newLinkLogin(ctx, e, client) }
+				if !cmd.Flags().Changed("clients") {
+					clientsDir = findClientsDir(source.commandConfig, otherSitesAdmin(e), e.CommandConfig)
+				}
+				lockedOut, err := tryClientFiles(ctx, e, client, clientsDir)
+				if err != nil {
+					return err
+				}
+				if confirm.Previewing || len(lockedOut) > 0 {
 					comparison, err := mirror.PreviewSwitchover(ctx, client, args[0], o)
 					if err != nil {
 						return err
 					}
+					comparison.Differences = append(lockedOut, comparison.Differences...)
 					return showComparison(e, comparison, "turn all applications away from the source",
 						"make the topics writable here once the clusters are equal", "make the source follow this cluster")
 				}
@@ -71,6 +80,8 @@ The two clusters never both accept writes. If the command was interrupted, repea
 	flags.StringSliceVar(&o.Reverse.Bootstrap, "reverse-source", nil,
 		"bootstrap servers of this cluster for that link (default the advertised addresses)")
 	flags.StringVar(&reverseConfig, "reverse-source-config", "", "client properties file with which that link reads this cluster")
+	flags.StringVar(&clientsDir, "clients", "",
+		"directory of the client files to try in this cluster, or '' for none (default: clients beside either administrator's file)")
 	flags.DurationVar(&o.Timeout, "wait", mirror.DefaultPromoteTimeout, mirrorWaitUsage)
 	return e.Destructive(e.VerboseFlag(cmd), confirm)
 }

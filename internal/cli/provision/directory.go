@@ -22,6 +22,7 @@ type directory struct {
 	ca            *Authority // nil until loadCA
 	nodes         []Node     // at least one, sorted by ID
 	firstSettings string     // the text of the first node's file
+	site          Site
 }
 
 var nodeDirName = regexp.MustCompile(`^node-\d+$`)
@@ -84,6 +85,10 @@ func readDirectory(dir string) (*directory, error) {
 		return nil, fmt.Errorf("%s has no nodes: pass the --dir that `stele init` has written", dir)
 	}
 	slices.SortFunc(d.nodes, func(a, b Node) int { return a.ID - b.ID })
+	if d.site, err = ReadSite(dir); err != nil {
+		return nil, err
+	}
+	d.site.share(d.nodes)
 	d.firstSettings, err = readText(filepath.Join(dir, d.nodes[0].Dir(), SettingsFile))
 	return d, err
 }

@@ -84,6 +84,8 @@ type Node struct {
 	hasNoBrokersListener bool
 	// brokersHost and voterHost are the hosts at which the other nodes reach this one. They are empty before its settings exist.
 	brokersHost, voterHost string
+	// sharedHost is the host of Site.SharedName, or empty.
+	sharedHost string
 }
 
 // Dir returns the name of the node's directory.
@@ -105,10 +107,7 @@ func (n Node) commonName() string { return "stele-" + n.Dir() }
 
 // hosts returns the names and IP addresses that the node's certificate needs.
 func (n Node) hosts() []string {
-	if n.HasPublicName() {
-		return []string{n.Address.Host, n.Public.Host}
-	}
-	return []string{n.Address.Host}
+	return slices.DeleteFunc([]string{n.Address.Host, n.Public.Host, n.sharedHost}, func(host string) bool { return host == "" })
 }
 
 // loginHosts returns the names and IP addresses that the certificate in the node's loginFile needs.
@@ -208,7 +207,7 @@ func (p Placement) extend(existing []Node) ([]Node, error) {
 		n := Node{ID: 1, Address: address}
 		if len(nodes) > 0 {
 			n.ID = nodes[len(nodes)-1].ID + 1
-			n.hasNoBrokersListener = nodes[0].hasNoBrokersListener
+			n.hasNoBrokersListener, n.sharedHost = nodes[0].hasNoBrokersListener, nodes[0].sharedHost
 		}
 		if len(p.Racks) > 0 {
 			n.Rack = strings.TrimSpace(p.Racks[i])

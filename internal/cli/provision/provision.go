@@ -49,7 +49,7 @@ var (
 	exampleClusterFile string
 )
 
-const gitIgnore = "# Keeps the keys and passwords out of Git.\n*\n!.gitignore\n!" + ClusterFile + "\n"
+const gitIgnore = "# Keeps the keys and passwords out of Git.\n*\n!.gitignore\n!" + ClusterFile + "\n!" + SiteFile + "\n"
 
 // Options describe a new cluster.
 type Options struct {
@@ -61,6 +61,10 @@ type Options struct {
 	CACertificate, CAKey string
 	// Set has further settings of every node, as name=value.
 	Set []string
+	// SharedName is the HOST or HOST:PORT that applications use at both sites of a pair, or empty.
+	SharedName string
+	// StandbyOf is the directory of the cluster whose standby the new cluster is to be, or empty.
+	StandbyOf string
 }
 
 // Result describes what an operation has written.
@@ -71,8 +75,12 @@ type Result struct {
 	// Expires is the end of the new certificates. It is zero if the nodes got signing requests instead.
 	Expires time.Time `json:"expires,omitzero"`
 	// GrownFrom is the former single node if the cluster has just grown to several. Its settings have changed too.
-	GrownFrom *Node    `json:"grownFrom,omitempty"`
-	Warnings  []string `json:"warnings"`
+	GrownFrom *Node `json:"grownFrom,omitempty"`
+	// Primary is set for a new standby. Its nodes are those that have got a certificate with the shared name.
+	Primary *Result `json:"primary,omitempty"`
+	// SharedName is the address for the applications, or empty.
+	SharedName string   `json:"sharedName,omitempty"`
+	Warnings   []string `json:"warnings"`
 }
 
 // OptionError reports options that describe no usable cluster.
@@ -90,7 +98,18 @@ func Create(dir string, o Options, now time.Time) (Result, error) {
 	}
 	chooseVoters(nodes)
 	clusterID := kafka.NewUUID(rand.Reader).String()
-	ca, files, err := o.authority(clusterID, now)
+	var primary *directory
+	if o.StandbyOf != "" {
+		if primary, err = o.openPrimary(nodes); err != nil {
+			return Result{}, err
+		}
+	}
+	site, err := o.newSite(clusterID, nodes, primary)
+	if err != nil {
+		return Result{}, OptionError{err}
+	}
+	site.share(nodes)
+	ca, files, err := o.clientsAuthority(dir, clusterID, nodes, primary, now)
 	if err != nil {
 		return Result{}, err
 	}
@@ -98,17 +117,13 @@ func Create(dir string, o Options, now time.Time) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	if o.CACertificate == "" {
-		limited, err := ca.forBrowsers(certifiedHosts(dir, nodes))
-		if err != nil {
-			return Result{}, err
-		}
-		files = append(files, file{BrowserCAFile, limited, public})
-	}
 	adminPassword := rand.Text()
 	settings, err := o.sharedSettings(clusterID, clusterNameOf(dir), nodes, adminPassword)
 	if err != nil {
 		return Result{}, err
+	}
+	if primary != nil {
+		settings = withSettingsOf(primary, settings)
 	}
 	if err := checkSettings(withSettings(settings, nodes[0].ownSettings()), len(nodes)); err != nil {
 		return Result{}, OptionError{err}
@@ -120,16 +135,57 @@ func Create(dir string, o Options, now time.Time) (Result, error) {
 	files = append(files,
 		file{AdminFile, adminFileText(nodes, adminPassword, ca.Certificates()), secret},
 		file{AdminPasswordFile, adminPassword + "\n", secret},
-		file{ClusterFile, exampleClusterFile, public},
 		file{".gitignore", gitIgnore, public})
 
+	if site.SharedName != "" {
+		text, err := site.text(dir)
+		if err != nil {
+			return Result{}, err
+		}
+		files = append(files, file{SiteFile, text, public})
+	}
+
 	result := newResult(dir, nodes, ca, now)
+	result.SharedName = site.SharedName
 	result.Warnings = append(result.Warnings, placementWarnings(nodes)...)
 	if path, isDirectory := strings.CutPrefix(o.BackupURL, "file://"); isDirectory {
 		result.Warnings = append(result.Warnings, fmt.Sprintf("the backup directory %s must exist before the nodes start, and "+
 			"all nodes must share it and be able to write to it, as with an NFS mount", path))
 	}
-	return result, createAll(dir, slices.Concat(files, loginCAFiles, ofNodes))
+	files = slices.Concat(files, loginCAFiles, ofNodes)
+	if primary == nil {
+		return result, createAll(dir, append(files, file{ClusterFile, exampleClusterFile, public}))
+	}
+	if primary.backupURL() != "" && o.BackupURL == "" {
+		result.Warnings = append(result.Warnings, "the standby has no --backup-url, so after a failover nothing is backed up")
+	}
+	result.Primary = &Result{Dir: primary.dir, Nodes: []Node{}, Warnings: []string{}}
+	changed, err := primary.joinStandby(site, &result, now)
+	if err != nil {
+		return Result{}, err
+	}
+	if err := createAll(dir, files); err != nil {
+		return Result{}, err
+	}
+	return result, replaceAll(changed)
+}
+
+// clientsAuthority returns the CA that the clients of a new cluster trust, with its files. primary is nil except for a standby.
+func (o Options) clientsAuthority(
+	dir, clusterID string, nodes []Node, primary *directory, now time.Time,
+) (ca *Authority, files []file, err error) {
+	isGenerated := o.CACertificate == ""
+	if primary == nil {
+		ca, files, err = o.authority(clusterID, now)
+	} else {
+		ca, isGenerated = primary.ca, primary.has(caKeyFile)
+		files, err = primary.caFiles()
+	}
+	if err != nil || !isGenerated {
+		return ca, files, err
+	}
+	limited, err := ca.forBrowsers(certifiedHosts(dir, nodes))
+	return ca, append(files, file{BrowserCAFile, limited, public}), err
 }
 
 // adminFileText returns the text of AdminFile. It has the CAs and no path, so that the file works wherever it is copied.
@@ -288,11 +344,7 @@ func keyFiles(n Node, ca *Authority, now time.Time) ([]file, error) {
 func bootstrapServers(nodes []Node) string {
 	var servers []string
 	for _, n := range nodes {
-		address := n.Address
-		if n.HasPublicName() {
-			address = n.Public
-		}
-		servers = append(servers, address.String())
+		servers = append(servers, n.clientAddress().String())
 	}
 	return strings.Join(servers, ",")
 }
@@ -369,26 +421,32 @@ func Renew(dir, caKey string, now time.Time) (Result, error) {
 		return Result{}, OptionError{fmt.Errorf("%s does not have the CA's key: pass --ca-key, or get new certificates from "+
 			"your CA and put each in the place of the old one in node-N/%s", dir, KeyStoreFile)}
 	}
+	changed, err := d.renewed(now)
+	if err != nil {
+		return Result{}, err
+	}
+	return newResult(dir, d.nodes, d.ca, now), replaceAll(changed)
+}
+
+// renewed returns the files with a new certificate for each node, by path. d.ca must have its key.
+func (d *directory) renewed(now time.Time) (map[string]string, error) {
 	changed := map[string]string{}
 	for _, n := range d.nodes {
-		path := filepath.Join(dir, n.Dir(), KeyStoreFile)
+		path := d.path(n.Dir(), KeyStoreFile)
 		text, err := os.ReadFile(path)
 		if err != nil {
-			return Result{}, err
+			return nil, err
 		}
 		key, formerHosts, err := parseKeyStore(text)
 		if err != nil {
-			return Result{}, fmt.Errorf("cannot renew %s: %w", path, err)
+			return nil, fmt.Errorf("cannot renew %s: %w", path, err)
 		}
 		// A running node rejects a certificate that drops a name.
 		hosts := slices.Concat(formerHosts, n.hosts())
 		changed[path], err = d.ca.KeyStore(key, n.commonName(), hosts, now, now.Add(nodeValidity))
 		if err != nil {
-			return Result{}, err
+			return nil, err
 		}
 	}
-	if err := errors.Join(d.limitForBrowsers(changed, d.nodes), d.addLogins(changed, true, now)); err != nil {
-		return Result{}, err
-	}
-	return newResult(dir, d.nodes, d.ca, now), replaceAll(changed)
+	return changed, errors.Join(d.limitForBrowsers(changed, d.nodes), d.addLogins(changed, true, now))
 }

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -146,9 +147,13 @@ func (r *Rotation) planNextCA(caKey string) (err error) {
 			return err
 		}
 	}
-	clients, _ := os.ReadDir(r.path("clients")) // the user may keep them elsewhere
+	clientsDir := r.path("clients")
+	if r.site.Other != "" && !r.has(ClusterFile) {
+		clientsDir = filepath.Join(r.site.Other, "clients") // a standby's directory has none
+	}
+	clients, _ := os.ReadDir(clientsDir) // the user may keep them elsewhere
 	for _, client := range clients {
-		path := r.path("clients", client.Name(), CAFile)
+		path := filepath.Join(clientsDir, client.Name(), CAFile)
 		if trusted, err := readText(path); err == nil && !strings.Contains(trusted, r.NextCA) {
 			return fmt.Errorf("%s lacks the new CA, so that client would reject the nodes; run `stele apply` with %s and hand out the "+
 				"files, or delete the directory if its user is gone", path, r.path(AdminFile))
@@ -159,6 +164,9 @@ func (r *Rotation) planNextCA(caKey string) (err error) {
 
 // ClusterID returns the ID of the directory's cluster.
 func (d *directory) ClusterID() string { return valuesOf(d.firstSettings)["cluster.id"] }
+
+// OtherSite returns the directory of the other cluster of a pair, or "".
+func (d *directory) OtherSite() string { return d.site.Other }
 
 // Nodes returns the directory's nodes in the order of their IDs.
 func (d *directory) Nodes() []Node { return d.nodes }
@@ -326,7 +334,8 @@ func (r *Rotation) distrustOldKeys(time.Time) error {
 	return replaceAll(changed)
 }
 
-// PrepareCA adds a second CA to those that the directory's clients and nodes trust. The CA is generated, unless certificateFile
+// PrepareCA adds a second CA to those that the clients and nodes of a directory, and of its other site, trust.
+// The CA is generated, unless certificateFile
 // names a user's CA. It signs nothing before a Rotation with ReplacesCA. Clients may already have the CA of an earlier call, so
 // that CA is kept, and isNew is false.
 func PrepareCA(dir, certificateFile string, now time.Time) (isNew bool, _ error) {
@@ -334,8 +343,30 @@ func PrepareCA(dir, certificateFile string, now time.Time) (isNew bool, _ error)
 	if err != nil {
 		return false, err
 	}
+	other, err := d.otherSite()
+	if err != nil {
+		return false, err
+	}
+	if other != nil && other.has(nextCAFile) && !d.has(nextCAFile) {
+		d, other = other, d // the call was interrupted, or only one site has used the new CA
+	}
+	if other != nil && !d.ca.chain[0].Equal(other.ca.chain[0]) {
+		return false, fmt.Errorf("only one site uses the CA of the last --new-ca; first run `stele init rotate --use-new-ca --dir %s`", d.dir)
+	}
 	isNew = !d.has(nextCAFile)
-	return isNew, d.prepareCA(certificateFile, isNew, now)
+	if err := d.prepareCA(certificateFile, isNew, now); err != nil || other == nil {
+		return isNew, err
+	}
+	copies := map[string]string{}
+	for _, name := range []string{nextCAFile, nextCAKeyFile} {
+		if text, err := readText(d.path(name)); err == nil { // a user's CA has no key here
+			copies[other.path(name)] = text
+		}
+	}
+	if err := replaceAll(copies); err != nil {
+		return false, err
+	}
+	return isNew, other.prepareCA("", false, now)
 }
 
 func (d *directory) prepareCA(certificateFile string, isNew bool, now time.Time) error {

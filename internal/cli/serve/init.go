@@ -35,11 +35,15 @@ acknowledges a write only after at least two nodes have synced it to disk.
 The command itself contacts no machine, and never overwrites a key. Keep the directory secret, and keep a
 copy: it also adds nodes, replaces keys, and starts the empty cluster for a restore.
 
+With --standby-of, the new cluster has the same CA as that one, and both get certificates with the
+--shared-name. Applications then move between the sites with unchanged client files.
+
 A node uses port 9092 for clients, 9093 for the controller, 9094 for a public name, 9095 for
 replication, and 9644 for the console. HOST:PORT moves all five by the same amount.`,
 		Example: `  stele init --nodes node1,node2,node3 --dir production
   stele init --nodes 10.0.1.5,10.0.2.5,10.0.3.5 --racks a,b,c --backup-url s3://my-bucket/stele
   stele init --nodes 10.0.0.1 --public-names kafka.example.com --ca-cert ca.pem --ca-key ca.key
+  stele init --nodes west1,west2,west3 --dir standby --standby-of production --shared-name kafka.example.com
   stele init --nodes localhost:9092,localhost:9102,localhost:9112 --dir trial`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -54,6 +58,8 @@ replication, and 9644 for the console. HOST:PORT moves all five by the same amou
 	flags.StringVar(&o.BackupURL, "backup-url", "", "back up continuously to this s3://, gs://, azblob:// or file:// URL")
 	flags.StringVar(&o.CACertificate, "ca-cert", "",
 		"PEM file with your own CA and its issuers; without --ca-key, the nodes get signing requests")
+	flags.StringVar(&o.StandbyOf, "standby-of", "", "write a standby for the cluster of this `directory`")
+	flags.StringVar(&o.SharedName, "shared-name", "", "HOST or HOST:PORT in the client files, which you point at the primary site")
 	flags.StringArrayVarP(&o.Set, "set", "s", nil, "setting name=value of every node; may be repeated")
 	cmd.AddCommand(newInitAdd(e, &dir, &o.CAKey), newInitRenew(e, &dir, &o.CAKey), newInitRestart(e, &dir),
 		newInitRotate(e, &dir, &o.CAKey))
@@ -132,14 +138,33 @@ func (r initReport) created() {
 		humanize.Plural(len(r.Nodes), "node"), r.Dir)
 	r.e.PrintLine("The directory has the cluster's keys: keep it secret, and keep a copy away from the nodes.")
 	r.startSteps()
-	r.step("Describe your topics and applications in "+provision.ClusterFile+", and create them:",
-		r.asAdmin("stele apply "+r.path(provision.ClusterFile)))
+	if r.Primary != nil {
+		r.standbySteps()
+	} else {
+		r.step("Describe your topics and applications in "+provision.ClusterFile+", and create them:",
+			r.asAdmin("stele apply "+r.path(provision.ClusterFile)))
+	}
 	r.e.PrintLine("")
 	r.e.PrintLine("The console is at %s. Log in as %s, with the password in %s.", r.Nodes[0].ConsoleURL(),
 		provision.AdminUser, r.path(provision.AdminPasswordFile))
 	if !r.Expires.IsZero() {
 		r.e.PrintLine("The certificates expire on %s; `stele init renew` renews them.", r.Expires.Format(time.DateOnly))
 	}
+}
+
+// standbySteps prints the steps after which a running standby can take over.
+func (r initReport) standbySteps() {
+	primary := initReport{r.e, *r.Primary}
+	r.step("Let the standby copy the primary's topics, users and applications:", r.asAdmin("stele mirror create primary --standby"))
+	if len(primary.Nodes) == 0 {
+		return // the applications use the shared name already
+	}
+	if !primary.runsInPlace() {
+		r.step("The primary has new certificates, with the shared name. Install them; that restarts no node:",
+			primary.forEachNode(primary.installCommand)...)
+	}
+	r.step("Point "+r.SharedName+" at the primary's nodes. Then write client files with that name, and hand them out:",
+		primary.asAdmin("stele apply "+primary.path(provision.ClusterFile)))
 }
 
 func (r initReport) added() {

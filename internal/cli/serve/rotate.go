@@ -3,9 +3,11 @@ package serve
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -18,7 +20,9 @@ import (
 	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/cli/command"
+	mirrorcmd "github.com/stelelog/stele/internal/cli/mirror"
 	"github.com/stelelog/stele/internal/cli/provision"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -123,14 +127,19 @@ func (c *rotateCommand) prepareCA() error {
 		c.PrintLine("Kept the new CA of an earlier run. If a copy of the directory has leaked since then, delete next-ca.pem and " +
 			"next-ca.key there, and run this again.")
 	}
-	c.report.step("Write the client files again, hand them out, and restart the applications. Update the links of a standby too:",
+	c.report.step("Write the client files again, hand them out, and restart the applications:",
 		c.applyCommand())
 	c.report.step("Once every client trusts both CAs, replace the old one:", "stele init rotate --use-new-ca --dir "+c.report.path())
 	return nil
 }
 
 func (c *rotateCommand) applyCommand() string {
-	return c.report.asAdmin("stele apply " + c.report.path(provision.ClusterFile))
+	file := filepath.Join(c.dir, provision.ClusterFile)
+	site, _ := provision.ReadSite(c.dir) // the rotation has reported any error
+	if _, err := os.Stat(file); err != nil && site.Other != "" {
+		file = filepath.Join(site.Other, provision.ClusterFile) // a pair has one file
+	}
+	return c.report.asAdmin("stele apply " + humanize.ShellQuote(file))
 }
 
 func (c *rotateCommand) preview() error {
@@ -174,6 +183,13 @@ func (c *rotateCommand) start(ctx context.Context, client *kgo.Client) error {
 				"`stele init restart --package`, or remove it with `stele broker remove`", id)
 		}
 	}
+	if c.rotation.ReplacesCA {
+		// The other site's link must trust the new CA before the first node uses it.
+		if err := c.renewLinks(ctx); err != nil {
+			return fmt.Errorf("%w; nothing was changed here; if the other site is gone, empty other.site in %s", err,
+				filepath.Join(c.dir, provision.SiteFile))
+		}
+	}
 	// The password is saved first, so that an interruption cannot lose it.
 	if err := c.rotation.Save(); err != nil {
 		return err
@@ -182,6 +198,41 @@ func (c *rotateCommand) start(ctx context.Context, client *kgo.Client) error {
 		return err
 	}
 	return c.rotation.WriteNextStep(time.Now())
+}
+
+// renewLinks gives the link with which the other site reads this cluster a new password, and the CAs of this directory.
+func (c *rotateCommand) renewLinks(ctx context.Context) error {
+	other := c.rotation.OtherSite()
+	if other == "" {
+		return nil
+	}
+	err := mirrorcmd.RenewLinks(ctx, c.Env, filepath.Join(other, provision.AdminFile), filepath.Join(c.dir, provision.AdminFile),
+		c.rotation.ClusterID())
+	if err != nil {
+		return fmt.Errorf("cannot renew the link of the other site: %w", err)
+	}
+	return nil
+}
+
+// replaceLinkPassword revokes the password of a standby's link, which whoever had the old keys could have set.
+func (c *rotateCommand) replaceLinkPassword(ctx context.Context, client *kgo.Client) error {
+	credentials, err := access.Credentials(ctx, client, kafka.LinkUser)
+	if err != nil || len(credentials) == 0 {
+		return err
+	}
+	// The other site may be down, or have no link. The old password must end in either case.
+	if err := access.ReplaceLeakedPassword(ctx, client, kafka.LinkUser, rand.Text()); err != nil {
+		return err
+	}
+	err = c.renewLinks(ctx)
+	if c.rotation.OtherSite() == "" {
+		err = fmt.Errorf("the password of %s was replaced", kafka.LinkUser)
+	}
+	if err != nil {
+		c.Incomplete(fmt.Errorf("%w; a standby copies nothing until you run there: stele mirror update NAME --source-command-config %s",
+			err, c.report.path(provision.AdminFile)))
+	}
+	return nil
 }
 
 func (c *rotateCommand) rotateOverSSH() error {
@@ -306,6 +357,9 @@ func (c *rotateCommand) finish(ctx context.Context, client *kgo.Client) error {
 	if err := access.ReplaceLeakedPassword(ctx, client, provision.AdminUser, r.AdminPassword); err != nil {
 		return err
 	}
+	if err := c.replaceLinkPassword(ctx, client); err != nil {
+		return err
+	}
 	if err := r.Finish(); err != nil {
 		return err
 	}
@@ -319,6 +373,13 @@ func (c *rotateCommand) finish(ctx context.Context, client *kgo.Client) error {
 	}
 	c.report.step("If you have a profile, it has the old password. Replace it, under its own NAME:",
 		"stele profile create NAME --replace --from "+c.report.path(provision.AdminFile))
+	if other := r.OtherSite(); other != "" {
+		again := "stele init rotate --dir " + humanize.ShellQuote(other)
+		if r.ReplacesCA {
+			again += " --use-new-ca"
+		}
+		c.report.step("The other site has secrets of its own. Unless you have just replaced those too, run:", again)
+	}
 	if r.ReplacesCA {
 		c.report.step("The clients still trust the old CA too. Write their files again, and hand them out:", c.applyCommand())
 	}

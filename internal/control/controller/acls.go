@@ -77,6 +77,9 @@ func (c *Controller) CreateACLs(at At, req *kmsg.CreateACLsRequest) Result {
 	var recs []metadata.Record
 	for i := range req.Creations {
 		rec, err := o.newACL(&req.Creations[i])
+		if err == nil && !known.Contains(rec) {
+			err = o.checkNotStandby(rec.Principal)
+		}
 		reply.Errs = append(reply.Errs, err)
 		if err != nil || known.Contains(rec) {
 			continue

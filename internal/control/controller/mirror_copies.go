@@ -21,8 +21,20 @@ func (o *mirrorOp) copyACLs(link *metadata.MirrorLink, add []extension.MirrorACL
 	if !link.ACLs || link.State != extension.MirrorFollowing {
 		return
 	}
-	for _, acl := range add {
-		_, err := o.newACL(&kmsg.CreateACLsRequestCreation{
+	o.addACLs(link, add, link.ACLRecord)
+	for _, id := range remove {
+		if acl, exists := o.img.ACLs().Get(id); exists && link.Copied(acl) && !o.batchIsFull() {
+			o.removeCopiedACL(link, acl, "no longer finds it at its source, or no longer mirrors its resource")
+		}
+	}
+}
+
+// addACLs adds those of the ACLs that this cluster lacks. Each DENY must precede all ALLOWs.
+func (o *mirrorOp) addACLs(
+	link *metadata.MirrorLink, acls []extension.MirrorACL, newRecord func(extension.MirrorACL) *metadata.AccessControlEntryRecord,
+) {
+	for _, acl := range acls {
+		checked, err := o.newACL(&kmsg.CreateACLsRequestCreation{
 			ResourceType: kmsg.ACLResourceType(acl.ResourceType), ResourceName: acl.ResourceName,
 			ResourcePatternType: kmsg.ACLResourcePatternType(acl.PatternType), Principal: acl.Principal, Host: acl.Host,
 			Operation: kmsg.ACLOperation(acl.Operation), PermissionType: kmsg.ACLPermissionType(acl.PermissionType),
@@ -31,14 +43,9 @@ func (o *mirrorOp) copyACLs(link *metadata.MirrorLink, add []extension.MirrorACL
 		if err != nil && acl.PermissionType == metadata.ACLDeny {
 			break // without it, the ACLs that follow could allow more than the source does
 		}
-		if rec := link.ACLRecord(acl); err == nil && !o.img.ACLIndex().Contains(rec) && !o.batchIsFull() {
-			o.add(rec)
-			o.note(events.ACLCreated, extension.MirrorNote{Link: link.Name, ACL: &acl, Detail: "has copied it from its source"})
-		}
-	}
-	for _, id := range remove {
-		if acl, exists := o.img.ACLs().Get(id); exists && link.Copied(acl) && !o.batchIsFull() {
-			o.removeCopiedACL(link, acl, "no longer finds it at its source, or no longer mirrors its resource")
+		if err == nil && !o.img.ACLIndex().Contains(checked) && !o.batchIsFull() {
+			o.add(newRecord(acl))
+			o.note(events.ACLCreated, extension.MirrorNote{Link: link.Name, ACL: &acl, Detail: copiedFromSource})
 		}
 	}
 }
@@ -86,7 +93,7 @@ func (o *op) checkNotCopied(acl *metadata.AccessControlEntryRecord) *Error {
 				"DENY here, or first run `stele mirror update %[1]s --acls=false`", link.Name, acl.Principal, acl.ResourceName)
 		}
 	}
-	return nil
+	return o.checkNotStandby(acl.Principal)
 }
 
 // copyGroupSettings gives groups the source's settings, unless someone has changed theirs in this cluster. The owner of

@@ -163,7 +163,7 @@ func (o *mirrorOp) defineLink(change extension.MirrorChange) (*metadata.MirrorLi
 			Name: name, Value: definition.Properties[name],
 		})
 	}
-	return link, nil
+	return link, o.checkOneStandbyLink(link)
 }
 
 // CheckMirrorSettings returns an ErrInvalidRequest for settings that no link can have.
@@ -185,6 +185,9 @@ func CheckMirrorSettings(settings extension.MirrorSettings) *Error {
 		if _, err := metadata.MirrorPattern(pattern); err != nil {
 			return errorf(ErrInvalidRequest, "a pattern of the link is no regular expression: %.300v", err)
 		}
+	}
+	if selects := settings.Topics != "" || settings.Groups != "" || settings.ACLs; settings.Standby && selects {
+		return errorf(ErrInvalidRequest, "a standby has all topics, groups and ACLs; leave out --topics, --groups and --acls")
 	}
 	if settings.RetentionMs != 0 && settings.RetentionMs < time.Second.Milliseconds() {
 		return errorf(ErrInvalidRequest, "the retention of a link must be at least a second; 0 keeps all that the source has")

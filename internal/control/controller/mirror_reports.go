@@ -34,6 +34,7 @@ func (c *Controller) ReportMirror(at At, report extension.MirrorReport) Result {
 				o.applySourceNews(link, news)
 			}
 		}
+		o.copyAccess(link, report)
 		o.copyACLs(link, report.AddACLs, report.RemoveACLs)
 		o.copyGroupSettings(link, report.GroupSettings)
 	}

@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -307,6 +308,11 @@ func (o *mirrorOp) reverseTopic(link *metadata.MirrorLink, topic *metadata.Topic
 
 // checkNotMirrored rejects a client's change of a setting that the topic's link would change back.
 func (o *op) checkNotMirrored(resource metadata.ConfigResource, changes []configChange) *Error {
+	for _, change := range changes {
+		if _, isApplication := config.ApplicationOf(change.name); isApplication && resource.Type == metadata.ResourceBroker {
+			return o.checkNotStandby("")
+		}
+	}
 	topic, exists := o.img.Topic(resource.Name)
 	if resource.Type != metadata.ResourceTopic || !exists || !o.img.MirroredTopic(topic.ID).ReadOnly() {
 		return nil

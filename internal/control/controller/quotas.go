@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"math"
 	"slices"
 
@@ -48,7 +49,7 @@ func (c *Controller) AlterClientQuotas(at At, req *kmsg.AlterClientQuotasRequest
 		count[metadata.QuotaKey(entities[i])]++
 	}
 	for i, e := range req.Entries {
-		err := checkQuotaEntity(entities[i])
+		err := cmp.Or(checkQuotaEntity(entities[i]), o.checkNotStandby(""))
 		if err == nil && count[metadata.QuotaKey(entities[i])] > 1 {
 			err = errorf(ErrInvalidRequest, "the request names the entity more than once")
 		}

@@ -23,6 +23,8 @@ type Restore struct {
 	// Credentials replace only the existing ones whose StoredKey is in ReplacedKeys.
 	Credentials  []*metadata.UserScramCredentialRecord
 	ReplacedKeys [][]byte
+	// Revoked has the passwords that the old cluster had revoked.
+	Revoked []extension.RevokedPassword
 	// Finished has the topics whose replicas have all records of their backup.
 	Finished []kafka.UUID
 }
@@ -46,6 +48,7 @@ func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore
 			reply.Users = append(reply.Users, rec.Name)
 		}
 	}
+	o.rememberRevoked(restore.Revoked)
 	for _, id := range restore.Finished {
 		if topic, ok := o.img.TopicByID(id); ok && o.img.RestoreSource(topic.Name).Active() {
 			o.add(metadata.RestoreSource{}.Record(topic.Name))

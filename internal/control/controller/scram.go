@@ -2,6 +2,7 @@ package controller
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/hmac"
 	"crypto/sha256"
 	"crypto/sha512"
@@ -59,6 +60,7 @@ func (c *Controller) AlterUserScramCredentials(at At, req *kmsg.AlterUserSCRAMCr
 	wanted := map[string]*scramAlteration{}
 	var order []string
 	add := func(user string, rec metadata.Record, err *Error) {
+		err = cmp.Or(o.checkNotStandby(userPrincipal+":"+user), err)
 		switch earlier := wanted[user]; {
 		case earlier == nil:
 			order = append(order, user)
@@ -89,13 +91,15 @@ func (c *Controller) AlterUserScramCredentials(at At, req *kmsg.AlterUserSCRAMCr
 	}
 	revoked := o.revokeTokens(deleted)
 	var reply AlterScramReply
+	var changed []metadata.Record
 	for _, user := range order {
 		w := wanted[user]
 		reply.Users = append(reply.Users, UserOutcome{user, w.err})
 		if w.err == nil {
-			o.add(w.rec)
+			changed = append(changed, w.rec)
 		}
 	}
+	o.changeCredentials(changed)
 	result := o.boundedResult(reply)
 	if revoked > 0 {
 		// A user must not be able to prevent its deletion by holding more tokens than one batch can remove. The tokens
@@ -115,17 +119,69 @@ func (o *op) isLastCredential(user string, mechanism int8) bool {
 	return !hasOther
 }
 
-// revokeTokens removes the delegation tokens of some principals, and returns their number. That includes the tokens
-// that they have requested for others, because the requester knows a token's HMAC.
+// revokeTokens removes the delegation tokens of some principals, and returns their number.
 func (o *op) revokeTokens(principals map[string]bool) int {
-	var removals []metadata.Record
+	removals := o.tokenRemovals(principals)
+	o.add(removals...)
+	return len(removals)
+}
+
+// tokenRemovals returns the records that remove the delegation tokens of some principals. That includes the tokens that they have
+// requested for others, because the requester knows a token's HMAC.
+func (o *op) tokenRemovals(principals map[string]bool) (removals []metadata.Record) {
 	for id, token := range o.img.DelegationTokens().All() {
 		if principals[token.Owner] || principals[token.Requester] {
 			removals = append(removals, &metadata.RemoveDelegationTokenRecord{TokenID: id})
 		}
 	}
-	o.add(removals...)
-	return len(removals)
+	return removals
+}
+
+// changeCredentials adds records that set or remove SCRAM credentials, and remembers the passwords that these records revoke.
+func (o *op) changeCredentials(changes []metadata.Record) {
+	var revoked []extension.RevokedPassword
+	for _, change := range changes {
+		var key metadata.ScramKey
+		var next *metadata.UserScramCredentialRecord
+		switch rec := change.(type) {
+		case *metadata.UserScramCredentialRecord:
+			key, next = metadata.ScramKey{User: rec.Name, Mechanism: rec.Mechanism}, rec
+		case *metadata.RemoveUserScramCredentialRecord:
+			key = metadata.ScramKey{User: rec.Name, Mechanism: rec.Mechanism}
+		}
+		if current, exists := o.img.ScramCredentials().Get(key); exists {
+			revoked = append(revoked, current.RevokedBy(next)...)
+		}
+	}
+	o.add(changes...)
+	o.rememberRevoked(revoked)
+}
+
+// Bounds on metadata.ClusterState.Revoked, which is one record.
+const (
+	maxRevoked          = 1000
+	maxRevokedOfUser    = 8 // a password that is changed every hour must not displace those of other users
+	maxRevokedTextBytes = 512
+)
+
+// rememberRevoked adds passwords to those that the cluster knows as revoked, and forgets the oldest beyond the bounds. The result
+// does not depend on which of more were known before, so repeating the call writes no record.
+func (o *op) rememberRevoked(more []extension.RevokedPassword) {
+	state := o.img.ClusterState()
+	var kept []extension.RevokedPassword
+	ofUser := map[string][]extension.RevokedPassword{}
+	for _, p := range slices.Backward(slices.Concat(state.Revoked, more)) {
+		hasRoom := len(kept) < maxRevoked && len(ofUser[p.User]) < maxRevokedOfUser
+		isOversized := len(p.User)+len(p.Salt)+len(p.KeyStart) > maxRevokedTextBytes
+		if hasRoom && !isOversized && !slices.ContainsFunc(ofUser[p.User], p.Equal) {
+			kept, ofUser[p.User] = append(kept, p), append(ofUser[p.User], p)
+		}
+	}
+	slices.Reverse(kept)
+	if !slices.EqualFunc(kept, state.Revoked, extension.RevokedPassword.Equal) {
+		state.Revoked = kept
+		o.add(state.Record())
+	}
 }
 
 func (o *op) checkScramUser(name string, mechanism int8) *Error {
@@ -187,6 +243,9 @@ func (c *Controller) ChangePassword(at At, change extension.PasswordChange) Resu
 	if !o.img.HasScramUser(change.User) {
 		return failed(errorf(ErrResourceNotFound, "there is no user %s", change.User))
 	}
+	if err := o.checkNotStandby(userPrincipal + ":" + change.User); err != nil {
+		return failed(err)
+	}
 	var changed []metadata.Record
 	for _, mechanism := range []int8{scramSHA256, scramSHA512} {
 		current, exists := o.img.ScramCredentials().Get(metadata.ScramKey{User: change.User, Mechanism: mechanism})
@@ -204,7 +263,7 @@ func (c *Controller) ChangePassword(at At, change extension.PasswordChange) Resu
 		// Whoever knew the old password may have created a token with it.
 		revoked = o.revokeTokens(map[string]bool{userPrincipal + ":" + change.User: true})
 	}
-	o.add(changed...)
+	o.changeCredentials(changed)
 	result := o.boundedResult(AlterScramReply{})
 	if revoked > 0 {
 		result.Atomic = false // as in AlterUserScramCredentials

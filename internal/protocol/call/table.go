@@ -235,6 +235,11 @@ var (
 		Name: "ChangePassword", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: 15 * time.Second,
 		Doc: "Gives a SCRAM user a new password beside the old one, or revokes the old one.",
 	})
+	Access = declare[None, extension.Access](Spec{
+		Name: "Access", To: Controller, MaxBytes: small, Timeout: 10 * time.Second,
+		Doc:         "Returns the hashes of the passwords, the ACLs, the quotas and the applications, except those of super users.",
+		OnResources: "ALTER on the cluster, or DESCRIBE_TOKENS on the user `*`.",
+	})
 	ChangeState = declare[extension.StateChange, bool](Spec{
 		Name: "ChangeState", To: Controller, Changes: true, OnCluster: alterConfigs, MaxBytes: large,
 		Timeout: 15 * time.Second,

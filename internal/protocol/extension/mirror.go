@@ -155,6 +155,9 @@ type MirrorSettings struct {
 	// RetentionMs is the age at which a mirror with cleanup.policy=delete removes records that the source still has. 0
 	// means never.
 	RetentionMs int64 `json:"retentionMs,omitempty" kafka:"tag=0"`
+	// Standby is set if the link also keeps the cluster's Access equal to that of its source, which must be Stele. Topics, Groups
+	// and ACLs are then empty.
+	Standby bool `json:"standby,omitempty" kafka:"tag=1"`
 }
 
 // MirrorLinkStatus describes a link, without its client properties.
@@ -187,7 +190,7 @@ type MirrorSync struct {
 
 // MirrorProblem is something at the source that a link has selected and does not copy.
 type MirrorProblem struct {
-	// Kind is "topic", "settings", "group", "group-settings" or "acls". Name is that of the topic or group, if it
+	// Kind is "topic", "settings", "group", "group-settings", "acls" or "access". Name is that of the topic or group, if it
 	// concerns only one.
 	Kind   string `json:"kind"`
 	Name   string `json:"name,omitempty"`

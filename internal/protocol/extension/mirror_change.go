@@ -92,6 +92,10 @@ type MirrorReport struct {
 	// AddACLs has ACLs of the source, and RemoveACLs the IDs of their copies that the source no longer has.
 	AddACLs    []MirrorACL  `json:"addAcls,omitempty"`
 	RemoveACLs []kafka.UUID `json:"removeAcls,omitempty"`
+	// Access is that of a standby's source.
+	Access *Access `json:"access,omitempty"`
+	// Principal is that of the broker. The controller sets it.
+	Principal string `json:"-"`
 	// GroupSettings has, by group, all settings that the group should have.
 	GroupSettings map[string]map[string]string `json:"groupSettings,omitempty"`
 	// Leaders has partitions that the broker leads, sorted by topic.
@@ -152,6 +156,9 @@ type MirrorNote struct {
 	// Group is the group whose settings have changed, and ACL the ACL that was created or deleted.
 	Group string     `json:"group,omitempty"`
 	ACL   *MirrorACL `json:"acl,omitempty"`
+	// User is the user whose password was set or deleted, and Quota the quota that has changed; its value is 0 after a removal.
+	User  string `json:"user,omitempty"`
+	Quota *Quota `json:"quota,omitempty"`
 	// From and To are the offsets of records that were not mirrored.
 	From int64 `json:"from,omitempty"`
 	To   int64 `json:"to,omitempty"`

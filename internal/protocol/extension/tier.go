@@ -90,6 +90,8 @@ type Restore struct {
 	Credentials []StoredCredential `json:"credentials,omitempty"`
 	// ReplacedKeys has the StoredKey of the existing credentials that Credentials replace nevertheless.
 	ReplacedKeys [][]byte `json:"replacedKeys,omitempty"`
+	// Revoked has the passwords that the old cluster had revoked.
+	Revoked []RevokedPassword `json:"revoked,omitempty"`
 	// Lowered is recorded as events.
 	Lowered []LoweredOffset `json:"lowered,omitempty"`
 	// Finished has the IDs of topics whose replicas have all records of their backup.

@@ -65,6 +65,7 @@ var controllerCalls = bySpec(
 	handleAndAudit(call.ChangeHandover, (*ControllerAPI).changeHandover, recordMirrorChange),
 	// The reporting broker records the events, because clients cannot read those of a dedicated controller.
 	handleCall(call.ReportMirror, (*ControllerAPI).reportMirror),
+	handleCall(call.Access, (*ControllerAPI).describeAccess),
 	handleCall(call.MetadataOffset, (*ControllerAPI).metadataOffset),
 )
 

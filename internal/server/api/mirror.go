@@ -35,6 +35,7 @@ func (a *ControllerAPI) reportMirror(
 	r *network.Request, report extension.MirrorReport,
 ) (extension.MirrorChanged, error) {
 	r.ExemptFromQuotas()
+	report.Principal = r.Principal.String()
 	changed, err := submit[extension.MirrorChanged](a, r, (*controller.Controller).ReportMirror, report)
 	changed.MetadataOffset = a.host.Committed().Offset()
 	return changed, err

@@ -105,3 +105,17 @@ func recordPasswordChange(r *network.Request, change extension.PasswordChange, _
 		recordEvent(r, events.Entry{Reason: events.OldPasswordRevoked, Info: info})
 	}
 }
+
+// describeAccess serves call.Access. A client with ALTER on the cluster can set any password anyway. With DESCRIBE_TOKENS on every
+// user, a client already sees their tokens, which are passwords too (KIP-373).
+func (a *ControllerAPI) describeAccess(r *network.Request, _ call.None) (extension.Access, error) {
+	everyUser := security.Resource{Type: security.User, Name: metadata.ACLWildcard}
+	if !r.Permits(security.DescribeTokens, everyUser) && !authorizeCluster(r, security.Alter) {
+		return extension.Access{}, kerr.ClusterAuthorizationFailed
+	}
+	// A controller that was deposed unnoticed would bring a revoked password back to the standby.
+	if _, err := a.metadataOffset(r, call.None{}); err != nil {
+		return extension.Access{}, err
+	}
+	return a.host.Committed().Access().Without(controller.LocalPrincipals(a.node.Config)), nil
+}

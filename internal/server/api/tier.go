@@ -133,16 +133,9 @@ func recordRestoredTopic(r *network.Request, requested extension.RestoreTopic, _
 
 // restore serves call.Restore.
 func (a *ControllerAPI) restore(r *network.Request, requested extension.Restore) (extension.Restored, error) {
-	restore := controller.Restore{Finished: requested.Finished, ReplacedKeys: requested.ReplacedKeys}
+	restore := controller.Restore{Finished: requested.Finished, ReplacedKeys: requested.ReplacedKeys, Revoked: requested.Revoked}
 	for _, c := range requested.Credentials {
-		credential := &metadata.UserScramCredentialRecord{
-			Name: c.User, Mechanism: c.Mechanism, Iterations: c.Iterations, Salt: c.Salt, StoredKey: c.StoredKey,
-			ServerKey: c.ServerKey,
-		}
-		if c.OldStoredKey != nil {
-			credential = credential.WithRotation(metadata.Rotation{OldStoredKey: c.OldStoredKey, OldServerKey: c.OldServerKey})
-		}
-		restore.Credentials = append(restore.Credentials, credential)
+		restore.Credentials = append(restore.Credentials, metadata.NewCredentialRecord(c))
 	}
 	reply, err := do[controller.CreateTopicsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.RestoreTopics(at, &kmsg.CreateTopicsRequest{}, restore)

@@ -48,6 +48,8 @@ type link struct {
 	copied       groupCopies
 	offsets      orderedOffsets
 	denied       denials
+	// equalAccess is the latest pair in which the controller has found nothing to copy.
+	equalAccess accessPair
 	// withoutLoop has the states in which the source was found not to mirror a topic from this cluster.
 	withoutLoop map[kafka.UUID]loopCheck
 	// lastEpochs has the leader epoch of the last mirrored record of promoted partitions, or -1 if that is deleted.
@@ -141,6 +143,7 @@ func (l *link) runRound(ctx context.Context, toPromote []kafka.UUID) *round {
 		r.syncGroups(ctx)
 		r.syncGroupSettings(ctx)
 		r.syncACLs(ctx)
+		r.syncAccess(ctx)
 		r.noteOmissions()
 		for _, p := range r.copiedGroups().problems {
 			r.problem(p.Kind, p.Name, p.Detail)

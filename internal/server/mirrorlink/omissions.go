@@ -94,8 +94,12 @@ func (r *round) noteOmissions() {
 		r.omitted.add("group", id, "offsets that were committed or reset in this cluster no longer follow the source; to "+
 			"undo that, stop the group here and run `stele group delete-offsets`")
 	}
+	if r.definition.Standby {
+		r.omitted.add("super users, delegation tokens, broker settings and receivers of notifications", "", "each cluster has its own")
+		return
+	}
 	if !r.definition.ACLs {
 		r.omitted.add("ACLs", "", "they are copied only with --acls")
 	}
-	r.omitted.add("users, delegation tokens, quotas and broker settings", "", "no link copies them; set them up in this cluster")
+	r.omitted.add("users, delegation tokens, quotas and broker settings", "", "this link does not copy them; set them up in this cluster")
 }

@@ -152,6 +152,9 @@ func Event(note extension.MirrorNote) events.Entry {
 	if note.ACL != nil {
 		return aclEvent(note)
 	}
+	if note.User != "" || note.Quota != nil {
+		return accessEvent(note)
+	}
 	return events.Entry{
 		Group: note.Group, Topic: note.Topic, Partition: note.Partition, Reason: events.Reason(note.Reason), Cause: note.Detail,
 		Info: events.MirrorInfo{Link: note.Link, From: note.From, To: note.To},

@@ -127,7 +127,9 @@ func request[T kmsg.Response](ctx context.Context, s *source, address string, re
 		return none, fmt.Errorf("the %s request to the source at %s failed: %w", kmsg.NameForKey(req.Key()), address,
 			err)
 	}
-	if spec, _ := call.In(req); spec == call.MirrorStatus.Spec && !isPlausibleStatus(resp.(*kmsg.DescribeClusterResponse)) {
+	spec, _ := call.In(req)
+	hasLists := spec == call.MirrorStatus.Spec || spec == call.Access.Spec
+	if hasLists && !isPlausibleStatus(resp.(*kmsg.DescribeClusterResponse)) {
 		return none, fmt.Errorf("the source at %s has sent a status that no Stele broker sends", address)
 	}
 	return resp.(T), nil

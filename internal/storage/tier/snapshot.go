@@ -6,6 +6,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Snapshot is the cluster's metadata, without brokers, replica assignments and delegation tokens.
@@ -20,6 +21,8 @@ type Snapshot struct {
 	// FirstCredentials are those of initial.scram.credentials. A cluster that starts with empty disks has them again, even if they
 	// were revoked long ago.
 	FirstCredentials []*metadata.UserScramCredentialRecord `json:"firstCredentials,omitempty"`
+	// Revoked is metadata.ClusterState.Revoked.
+	Revoked []extension.RevokedPassword `json:"revoked,omitempty"`
 }
 
 // ResourceConfig is the dynamic configuration of a resource.
@@ -80,6 +83,7 @@ func snapshotOf(img *metadata.Image, settings Settings, credentials bool) (s Sna
 		}
 	}
 	if credentials {
+		s.Revoked = img.ClusterState().Revoked
 		for _, credential := range img.ScramCredentials().All() {
 			s.Credentials = append(s.Credentials, credential)
 		}

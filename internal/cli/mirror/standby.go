@@ -1,0 +1,194 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"path/filepath"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/admin/mirror"
+	"github.com/stelelog/stele/internal/admin/topics"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/cli/command"
+	"github.com/stelelog/stele/internal/cli/properties"
+	"github.com/stelelog/stele/internal/cli/provision"
+	"github.com/stelelog/stele/internal/protocol/call"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/security/dialcheck"
+)
+
+// otherSitesAdmin returns the administrator's file of the other site, if --command-config is in a directory of a pair from
+// `stele init`. Otherwise it returns "".
+func otherSitesAdmin(e *command.Env) string {
+	site, _ := provision.ReadSite(filepath.Dir(e.CommandConfig)) // the command then asks for --source-command-config
+	if e.CommandConfig == "" || site.Other == "" {
+		return ""
+	}
+	return filepath.Join(site.Other, provision.AdminFile)
+}
+
+// asAdministrator runs work with a client that has the properties in a file.
+func asAdministrator(
+	ctx context.Context, e *command.Env, file string, work func(context.Context, *command.Env, *kgo.Client) error,
+) error {
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	other := &command.Env{Out: io.Discard, Err: e.Err, CommandConfig: file, Abort: abort}
+	err := other.WithClient(command.Invocation(ctx, nil), command.Unlimited,
+		func(ctx context.Context, client *kgo.Client) error { return work(ctx, other, client) })
+	if err != nil {
+		// Only the text, because advice that follows from the type would name the flags for this cluster.
+		return fmt.Errorf("with %s: %s", file, cmp.Or(context.Cause(ctx), err).Error())
+	}
+	return nil
+}
+
+// newLinkLogin gives kafka.LinkUser a new password in the cluster of an administrator's client, and returns the properties with which
+// a link reads that cluster. The link gets nothing of the administrator's own login.
+func newLinkLogin(ctx context.Context, e *command.Env, client *kgo.Client) (map[string]string, error) {
+	listener, err := e.OwnListener()
+	if err != nil {
+		return nil, err
+	}
+	login := map[string]string{"security.protocol": listener.Protocol}
+	if listener.Authorities != "" {
+		login["ssl.truststore.type"], login["ssl.truststore.certificates"] = "PEM", listener.Authorities
+	}
+	if len(e.Settings.SASL) == 0 {
+		return login, nil
+	}
+	if listener.Mechanism == "" {
+		return nil, errors.New("the administrator does not log in with SCRAM, so the link cannot get a password; give the link a user " +
+			"of its own with --source-config or --reverse-source-config")
+	}
+	password, err := access.NewLinkPassword(ctx, client, e.ScramMechanisms()[0])
+	login["sasl.mechanism"] = listener.Mechanism
+	login["sasl.jaas.config"] = properties.JAASConfig(listener.Mechanism, kafka.LinkUser, password)
+	return login, err
+}
+
+// logInToSource sets the properties of a link to a new login at its source. adminFile has the
+// client properties of the source's administrator.
+func logInToSource(ctx context.Context, e *command.Env, adminFile string, spec *mirror.MirrorSpec) error {
+	return asAdministrator(ctx, e, adminFile, func(ctx context.Context, source *command.Env, client *kgo.Client) (err error) {
+		spec.Properties, err = newLinkLogin(ctx, source, client)
+		return err
+	})
+}
+
+// RenewLinks gives the standby links of one cluster a new password and the current CAs of their source. Both clusters are given by
+// the files of their administrators.
+func RenewLinks(ctx context.Context, e *command.Env, adminFile, sourceAdminFile, sourceClusterID string) error {
+	return asAdministrator(ctx, e, adminFile, func(ctx context.Context, _ *command.Env, client *kgo.Client) error {
+		mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{})
+		if err != nil {
+			return err
+		}
+		var login mirror.MirrorSpec
+		for _, link := range mirrors.Links {
+			if !link.Standby || link.SourceClusterID != sourceClusterID {
+				continue
+			}
+			if login.Properties == nil {
+				if err := logInToSource(ctx, e, sourceAdminFile, &login); err != nil {
+					return err
+				}
+			}
+			spec := mirror.MirrorSpec{Name: link.Name, MirrorSettings: link.MirrorSettings, Properties: login.Properties}
+			if err := mirror.Update(ctx, client, spec); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// deleteUnusedNamesakes deletes the empty topics that would keep a new link from mirroring the source's topics.
+func deleteUnusedNamesakes(ctx context.Context, e *command.Env, client *kgo.Client, spec mirror.MirrorSpec) error {
+	unused, err := mirror.UnusedNamesakes(ctx, client, spec)
+	if err != nil || len(unused) == 0 {
+		return err
+	}
+	e.PrintProgress("these topics have never had a record here, so mirrors replace them: " + humanize.FirstNames(unused, ", ", 10))
+	unprotect := []kadm.AlterConfig{{Op: kadm.SetConfig, Name: config.TopicDeletionProtectionEnable.Name(), Value: new("false")}}
+	for _, name := range unused {
+		if err := topics.AlterConfigs(ctx, client, topics.ConfigTarget{Topic: name}, unprotect, false); err != nil {
+			return err
+		}
+	}
+	deletions, err := topics.Delete(ctx, client, unused...)
+	for _, deletion := range deletions {
+		err = cmp.Or(err, deletion.Err)
+	}
+	return err
+}
+
+// findClientsDir returns the directory of client files that is beside one of some administrators' files, or "".
+func findClientsDir(adminFiles ...string) string {
+	for _, file := range adminFiles {
+		dir := filepath.Join(filepath.Dir(file), "clients")
+		if _, err := os.Stat(dir); file != "" && err == nil {
+			return dir
+		}
+	}
+	return ""
+}
+
+// tryClientFiles logs in to this cluster with the file of each application in dir, as if the file's address led here. It returns a
+// difference for each application that is rejected, or that rejects the cluster's certificate.
+func tryClientFiles(
+	ctx context.Context, e *command.Env, client *kgo.Client, dir string,
+) (differences []extension.MirrorDifference, _ error) {
+	if dir == "" {
+		return nil, nil
+	}
+	declared, err := admin.RetryQuery(ctx, client, func() (extension.DeclaredApplications, error) {
+		return call.Applications.Send(ctx, client, call.None{})
+	})
+	if err != nil {
+		return nil, admin.WrapError("list the applications", err)
+	}
+	for _, application := range declared.Applications {
+		file := filepath.Join(dir, url.PathEscape(application.Name), "java.properties")
+		if _, err := os.Stat(file); err != nil {
+			continue // its password was set elsewhere
+		}
+		settings, err := (&command.Env{Err: io.Discard, CommandConfig: file}).ClientSettings(false)
+		if err != nil {
+			return nil, err
+		}
+		if err := tryAtEach(ctx, settings, e.Settings.Bootstrap); err != nil {
+			differences = append(differences, extension.MirrorDifference{Kind: "access", Blocks: true, Detail: fmt.Sprintf(
+				"application %s could not log in here with %s (%v); see \"Set up the standby\" in the guide to failovers, or pass "+
+					"--clients '' if the application has other files", application.Name, file, err)})
+		}
+	}
+	return differences, nil
+}
+
+// tryAtEach returns the first failure of TLS or SASL that a client meets if its own address leads to each of some servers. A server
+// that is down says nothing about the client.
+func tryAtEach(ctx context.Context, settings *command.ClientSettings, servers []string) error {
+	own := settings.Bootstrap[0]
+	for _, server := range servers {
+		settings.Redirects = map[string]string{own: server}
+		limited, cancel := context.WithTimeout(ctx, admin.QueryTimeout)
+		_, err := settings.TryServer(limited, own)
+		cancel()
+		if rejected, isRejected := errors.AsType[*dialcheck.Error](err); isRejected && !errors.Is(rejected, io.EOF) {
+			return rejected
+		}
+	}
+	return nil
+}

@@ -1,0 +1,261 @@
+package cli
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/cli/provision"
+	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/test/harness"
+)
+
+// pair is a primary and its standby from `stele init`, with one node each.
+type pair struct {
+	t          *testing.T
+	east, west *site
+	shared     *harness.MovingAddress
+}
+
+type site struct {
+	t            *testing.T
+	dir, address string
+	node         *node.Node
+}
+
+const pairFile = `topics:
+  orders: {partitions: 1, settings: {deletion.protection.enable: true}}
+applications:
+  shop: {writes: [orders]}
+  billing: {reads: [orders]}
+quotas:
+  - {user: shop, limits: {producer_byte_rate: 5000000}}
+acls: []
+`
+
+// newSite reserves the four consecutive ports of a node.
+func newSite(t *testing.T, dir string) *site {
+	for first, count := 0, 0; ; {
+		port, err := harness.ReservePort()
+		must(t, err)
+		if port != first+count {
+			first, count = port, 0
+		}
+		if count++; count == 4 {
+			return &site{t: t, dir: dir, address: fmt.Sprint("127.0.0.1:", first)}
+		}
+	}
+}
+
+// start starts the node, or restarts it with the files that its directory has now.
+func (s *site) start() {
+	if s.node != nil {
+		s.node.Stop()
+	}
+	path := filepath.Join(s.dir, "node-1", provision.SettingsFile)
+	text, err := os.ReadFile(path)
+	must(s.t, err)
+	settings, _, err := config.Parse(config.Sources{File: string(text), FileName: path, Set: []string{
+		"http.listen=", "offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0",
+	}})
+	must(s.t, err)
+	s.node, err = node.Start(s.t.Context(), settings, slog.New(slog.DiscardHandler), node.Options{FS: steadyDisk{vfs.OS()}})
+	must(s.t, err)
+	s.t.Cleanup(s.node.Stop)
+	must(s.t, s.node.Ready(s.t.Context()))
+}
+
+// run runs a command as the site's administrator.
+func (s *site) run(line string) result {
+	return runBare("", append(strings.Fields(line), "--command-config", filepath.Join(s.dir, provision.AdminFile))...)
+}
+
+func (s *site) expect(status int, line string, words ...string) {
+	s.t.Helper()
+	r := s.run(line)
+	if r.status != status {
+		s.t.Fatalf("stele %s has given %+v, want status %d", line, r, status)
+	}
+	harness.Contains(s.t, r.out+r.err, words...)
+}
+
+func (s *site) await(line string, status int) {
+	s.t.Helper()
+	harness.Eventually(s.t, time.Minute, 200*time.Millisecond, func() error {
+		r := s.run(line)
+		return harness.Expect(r.status == status, "stele %s has given %+v, want status %d", line, r, status)
+	})
+}
+
+// startPair follows "Set up the standby" of disaster-recovery.md up to the link, for a primary that has run for a while.
+func startPair(t *testing.T) *pair {
+	t.Parallel()
+	home := t.TempDir()
+	p := &pair{t: t, east: newSite(t, filepath.Join(home, "production")), west: newSite(t, filepath.Join(home, "standby"))}
+	p.shared = harness.NewMovingAddress(t, p.east.address)
+	initialize := func(arguments ...string) {
+		if r := runBare("", append([]string{"init"}, arguments...)...); r.status != 0 {
+			t.Fatalf("init %v has given %+v, want success", arguments, r)
+		}
+	}
+	initialize("--nodes", p.east.address, "--dir", p.east.dir)
+	p.east.start()
+	p.declare(pairFile)
+	p.east.expect(0, p.apply())
+	initialize("--nodes", p.west.address, "--dir", p.west.dir, "--standby-of", p.east.dir,
+		"--shared-name", strings.Replace(p.shared.Addr, "127.0.0.1", "localhost", 1))
+	p.west.start()
+	p.east.start()
+	return p
+}
+
+func (p *pair) declare(text string) {
+	must(p.t, os.WriteFile(filepath.Join(p.east.dir, provision.ClusterFile), []byte(text), 0o600))
+}
+
+func (p *pair) apply() string { return "apply " + filepath.Join(p.east.dir, provision.ClusterFile) }
+
+// link creates the link, and returns once the standby has everything that the file declares.
+func (p *pair) link() {
+	p.west.expect(0, "mirror create east --standby")
+	p.east.expect(0, p.apply())
+	p.west.await(p.apply(), 0)
+	p.west.expect(0, p.apply()+" --check --prune")
+}
+
+// handOut returns a copy of an application's client file, which later commands do not change.
+func (p *pair) handOut(user string) string {
+	text, err := os.ReadFile(filepath.Join(p.east.dir, "clients", user, "java.properties"))
+	must(p.t, err)
+	path := filepath.Join(p.t.TempDir(), "java.properties")
+	must(p.t, os.WriteFile(path, text, 0o600))
+	return path
+}
+
+func (p *pair) produce(file, value string) {
+	p.t.Helper()
+	if r := runBare(value+"\n", "produce", "orders", "--command-config", file); r.status != 0 {
+		p.t.Fatalf("writing %s has given %+v, want success", value, r)
+	}
+}
+
+func (p *pair) awaitLogin(file string, at *site, works bool) {
+	p.t.Helper()
+	harness.Eventually(p.t, time.Minute, 200*time.Millisecond, func() error {
+		r := runBare("", "topic", "list", "--command-config", file, "-b", at.address)
+		return harness.Expect((r.status == 0) == works, "the login at %s has given %+v, want success=%t", at.dir, r, works)
+	})
+}
+
+func TestApplicationsKeepTheirClientFilesThroughASwitchoverAndBack(t *testing.T) {
+	p := startPair(t)
+	withoutSharedName := p.handOut("shop")
+	p.link()
+	shop := p.handOut("shop")
+	p.produce(shop, "first")
+
+	stale := filepath.Join(t.TempDir(), "shop")
+	must(t, os.Mkdir(stale, 0o700))
+	text, err := os.ReadFile(withoutSharedName)
+	must(t, err)
+	must(t, os.WriteFile(filepath.Join(stale, "java.properties"), []byte(strings.Replace(string(text), p.east.address, "node1:9092", 1)), 0o600))
+	p.west.expect(1, "mirror switchover east --dry-run --clients "+filepath.Dir(stale), "application shop could not log in here")
+	p.west.expect(0, "mirror switchover east --dry-run")
+
+	p.west.expect(0, "mirror switchover east --reverse-name west --yes")
+	p.shared.MoveTo(p.west.address)
+	p.produce(shop, "second")
+
+	// The west is the primary now, so a revocation there must reach the east.
+	billing := p.handOut("billing")
+	p.declare(strings.Replace(pairFile, "  billing: {reads: [orders]}\n", "", 1))
+	p.west.expect(0, p.apply()+" --prune --yes")
+	p.east.await(p.apply()+" --check --prune", 0)
+	p.east.expect(0, "mirror switchover west --yes")
+	p.shared.MoveTo(p.east.address)
+	p.produce(shop, "third")
+	p.awaitLogin(billing, p.east, false)
+	p.east.expect(0, "topic describe orders")
+}
+
+func TestAStandbyMirrorsTopicsThatTheSameFileHasCreatedThere(t *testing.T) {
+	p := startPair(t)
+	p.east.expect(0, p.apply())
+	shop := p.handOut("shop")
+	p.produce(shop, "first")
+	p.west.expect(0, p.apply(), "+ topic orders", "+ user shop")
+	p.awaitLogin(shop, p.west, true)
+	p.link()
+	p.west.expect(0, "mirror promote east")
+	p.west.expect(0, "consume orders --from earliest --count 1", "first")
+}
+
+func TestAStandbyFollowsRevocationsAndRejectsChangesThatItsLinkWouldUndo(t *testing.T) {
+	p := startPair(t)
+	p.link()
+	old, billing := p.handOut("shop"), p.handOut("billing")
+	file := " --file " + filepath.Join(p.east.dir, provision.ClusterFile)
+	p.east.expect(0, "user rotate shop"+file)
+	p.awaitLogin(p.handOut("shop"), p.west, true)
+	p.awaitLogin(old, p.west, true)
+	p.east.expect(0, "user finish-rotation shop --yes")
+	p.east.expect(0, "user delete billing --yes")
+	p.awaitLogin(old, p.west, false)
+	p.awaitLogin(billing, p.west, false)
+	p.west.expect(0, "events", "credential-deleted")
+
+	for _, change := range []string{
+		"user delete shop --yes", "acl add --allow-principal User:eve --operation read --topic orders",
+		"acl remove --allow-principal User:shop --operation write --topic orders --yes", "quota set --user shop producer_byte_rate=7", p.apply(),
+	} {
+		p.west.expect(1, change, "this cluster is a standby")
+	}
+	p.west.expect(0, "mirror pause east")
+	p.west.expect(0, "user delete shop --yes")
+}
+
+func TestTheLinkSurvivesTheReplacementOfAllSecretsOfBothSites(t *testing.T) {
+	p := startPair(t)
+	p.link()
+	rotate := func(s *site, flags ...string) result {
+		r := runBare("", append([]string{"init", "rotate", "--yes", "--dir", s.dir}, flags...)...)
+		if r.status != 0 {
+			t.Fatalf("rotating %s has given %+v, want success", s.dir, r)
+		}
+		return r
+	}
+	rotate(p.east, "--new-ca")
+	for _, s := range []*site{p.east, p.west} {
+		p.east.expect(0, p.apply())
+		for !strings.Contains(rotate(s, "--use-new-ca").out, "Replaced the nodes' keys") {
+			s.start()
+		}
+		p.east.expect(0, p.apply())
+		p.produce(p.handOut("shop"), s.dir)
+		p.west.await("mirror switchover east --dry-run", 0)
+	}
+	p.west.expect(0, "mirror switchover east --yes")
+}
+
+func TestAGivenPasswordThatWasRevokedIsNotSetAgainWithoutClientFiles(t *testing.T) {
+	const file = "applications: {shop: {writes: [orders], passwordFile: shop.password}}"
+	for name, revoke := range map[string][]string{
+		"deleted": {"user", "delete", "shop", "--yes"}, "replaced": {"user", "set-password", "shop"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			a := startApplying(t)
+			a.write("shop.password", "leaked")
+			a.apply(file, "--clients=", 0, "+ user shop")
+			a.ok(a.admin, "by hand\n", revoke...)
+			a.apply(file, "--clients=", 1, "this password of shop was revoked", "shop.password")
+			a.write("shop.password", "fresh")
+			a.apply(file, "--clients=", 0, "user shop")
+		})
+	}
+}
