@@ -50,7 +50,7 @@ var storeParts = map[string]struct{ what, name string }{
 func checkParts(options node.Options, c *config.Broker) error {
 	err := options.CheckLinked(c)
 	missing, ok := errors.AsType[*node.NotLinkedError](err)
-	if !ok {
+	if !ok || errors.Is(err, node.ErrNoRegistry) {
 		return err
 	}
 	what, name := "the web console", "console"

@@ -8,7 +8,7 @@ LABEL org.opencontainers.image.title="Stele" org.opencontainers.image.licenses="
 ENV STELE_CONTAINER=true PATH=/usr/bin
 USER 1000:1000
 VOLUME /var/lib/kafka/data
-EXPOSE 9092 9644
+EXPOSE 8081 9092 9644
 HEALTHCHECK --interval=5s --timeout=6s --start-period=10m CMD ["stele", "ready"]
 ENTRYPOINT ["stele"]
 CMD ["serve"]

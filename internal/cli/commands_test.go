@@ -124,7 +124,6 @@ func TestUsageErrors(t *testing.T) {
 		{[]string{"topic", "create", "x", "-c", "retention"}, "name=value"},
 		{[]string{"produce", "x", "--format", "%v"}, "use text or json"},
 		{[]string{"produce", "x", "--keep-partition"}, "needs --format json"},
-		{[]string{"produce", "x", "--value-schema", "latest"}, "needs a registry"},
 		{[]string{"produce", "x", "--acks", "2"}, "all, 1 or 0"},
 		{[]string{"produce", "x", "--compression", "rar"}, "zstd"},
 		{[]string{"produce", "x", "--header", "h"}, "name=value"},

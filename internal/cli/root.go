@@ -31,6 +31,7 @@ import (
 	"github.com/stelelog/stele/internal/cli/partitions"
 	"github.com/stelelog/stele/internal/cli/profile"
 	"github.com/stelelog/stele/internal/cli/records"
+	"github.com/stelelog/stele/internal/cli/schemas"
 	"github.com/stelelog/stele/internal/cli/serve"
 	"github.com/stelelog/stele/internal/cli/status"
 	"github.com/stelelog/stele/internal/cli/topics"
@@ -119,7 +120,7 @@ func addCommands(e *command.Env, root *cobra.Command) {
 	}
 	addGroup("Work with topics and records",
 		topics.NewCommand(e), records.NewProduceCommand(e), records.NewConsumeCommand(e), records.NewFindCommand(e),
-		records.NewRedriveCommand(e), groups.NewCommand(e))
+		records.NewRedriveCommand(e), groups.NewCommand(e), schemas.NewCommand(e))
 	addGroup("Run a node",
 		serve.NewInitCommand(e), serve.NewCommand(e), serve.NewDevCommand(e, newRoot), serve.NewTempCommand(e),
 		serve.NewReadyCommand(e), serve.NewStorageCommand(e), serve.NewCompatCommand(e), serve.NewPodCommand(e))

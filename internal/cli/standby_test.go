@@ -62,7 +62,8 @@ func (s *site) start() {
 	text, err := os.ReadFile(path)
 	must(s.t, err)
 	settings, _, err := config.Parse(config.Sources{File: string(text), FileName: path, Set: []string{
-		"http.listen=", "offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0",
+		"http.listen=", "schema.registry.listen=",
+		"offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0",
 	}})
 	must(s.t, err)
 	s.node, err = node.Start(s.t.Context(), settings, slog.New(slog.DiscardHandler), node.Options{FS: steadyDisk{vfs.OS()}})

@@ -39,6 +39,8 @@ type Cluster struct {
 	Mechanisms []string
 	// Hosts are the node's advertised host names.
 	Hosts []string
+	// HasRegistry is set if the node serves the built-in schema registry.
+	HasRegistry bool
 }
 
 // Options configures a Handler.
@@ -46,7 +48,7 @@ type Options struct {
 	Node int32
 	// Cluster is called for each request. Its error is shown, without authentication, in place of any page.
 	Cluster func() (Cluster, error)
-	// Registry decodes records, unless it is nil.
+	// Registry, unless it is nil, decodes records instead of the built-in registry.
 	Registry *payload.Registry
 	// Hosts are accepted in the Host header, besides IP addresses, localhost and Cluster.Hosts.
 	Hosts []string
@@ -161,6 +163,8 @@ func (h *Handler) routes() *http.ServeMux {
 		"GET /balancer":      balancerPage,
 		"GET /users":         usersPage,
 		"GET /acls":          aclsPage,
+		"GET /schemas":       schemasPage,
+		"GET /schema":        readingRecords(schemaPage),
 		"GET /quotas":        quotasPage,
 
 		"GET /deleted-topics":  deletedTopicsPage,

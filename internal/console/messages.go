@@ -103,7 +103,7 @@ func (r *request) selection() search.Selection {
 }
 
 func (r *request) searchOptions() search.Options {
-	return search.Options{Decoder: &payload.Decoder{Registry: r.h.o.Registry}, Now: time.Now().UTC(), InBroker: true}
+	return search.Options{Decoder: &payload.Decoder{Registry: r.registry()}, Now: time.Now().UTC(), InBroker: true}
 }
 
 // reserveMemory is a records.Scan.Reserve that charges the user's share of the broker's memory.
@@ -149,7 +149,8 @@ func (v *messagesView) scan(r *request) error {
 	for _, found := range records {
 		v.Rows = append(v.Rows, messageRow{
 			found, recordURL(v.Topic.Name, found.Partition, found.Offset),
-			decoder.Decode(r.ctx, found.Key), decoder.Decode(r.ctx, found.Value),
+			decoder.Decode(r.ctx, found.Key, payload.Key.SchemaHeader(found.Headers)),
+			decoder.Decode(r.ctx, found.Value, payload.Value.SchemaHeader(found.Headers)),
 		})
 	}
 	earlier := func(name string) int64 { n, _ := strconv.ParseUint(r.param(name), 10, 60); return int64(n) }
@@ -335,7 +336,7 @@ func showRecord(r *request, t topicHeader, found *records.ScannedRecord) error {
 		Parts       []recordPart
 		HeaderRows  []header
 	}{Topic: t, ScannedRecord: found, URL: recordURL(t.Name, found.Partition, found.Offset), Format: r.param("format")}
-	decoder := &payload.Decoder{Registry: r.h.o.Registry}
+	decoder := &payload.Decoder{Registry: r.registry()}
 	add := func(name string, data []byte, size int) {
 		part := recordPart{Name: name, Size: int64(size), URL: view.URL + "?download=" + name}
 		switch view.Format {
@@ -344,7 +345,7 @@ func showRecord(r *request, t topicHeader, found *records.ScannedRecord) error {
 		case "hex":
 			part.View = payload.Hex(data)
 		default:
-			part.View = decoder.Decode(r.ctx, data)
+			part.View = decoder.Decode(r.ctx, data, payload.Part(name).SchemaHeader(found.Headers))
 		}
 		if len(data) < size {
 			part.Note = "only the start is shown; download it to see all"

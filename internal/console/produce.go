@@ -24,7 +24,7 @@ func producePage(r *request) error {
 		Form        url.Values
 		Produced    string // the URL of the previous record
 		HasRegistry bool
-	}{Topic: t, Form: r.PostForm, HasRegistry: r.h.o.Registry != nil}
+	}{Topic: t, Form: r.PostForm, HasRegistry: r.registry() != nil}
 	offset, badOffset := strconv.ParseInt(r.param("offset"), 10, 64)
 	if p, err := t.partition(r.param("partition")); err == nil && badOffset == nil {
 		view.Produced = recordURL(t.Name, p.Partition, offset)
@@ -84,9 +84,9 @@ func (r *request) postedRecord(t topicHeader) (rec *kgo.Record, err error) {
 
 // encodeWithSchema encodes JSON with the newest schema that is registered for the keys or values of a topic.
 func (r *request) encodeWithSchema(topic string, part payload.Part, text string) ([]byte, error) {
-	registry := r.h.o.Registry
+	registry := r.registry()
 	if registry == nil {
-		return nil, invalid("this node has no schema registry; set console.schema.registry.url")
+		return nil, invalid("this node has no schema registry; set schema.registry.listen or console.schema.registry.url")
 	}
 	schema, err := registry.BySubject(r.ctx, payload.Subject(topic, part), payload.Latest, r.field(string(part)+"-message"))
 	if err != nil {

@@ -193,8 +193,8 @@ var notices = map[string]string{
 // parentSections has the item of the navigation for the pages that have none of their own. "" is the overview.
 var parentSections = map[string]string{
 	"group": "groups", "create-topic": "topics", "deleted-topics": "topics", "client": "clients", "brokers": "",
-	"applications": "",
-	"user":         "users", "create-user": "users", "add-acls": "acls",
+	"applications": "", "schema": "schemas",
+	"user": "users", "create-user": "users", "add-acls": "acls",
 }
 
 // render responds with a template inside the layout.
@@ -214,11 +214,11 @@ func (r *request) render(name, title string, view any) error {
 	layout := struct {
 		Title, Section, User, Notice, Failure, Live string
 		Node                                        int32
-		Navigation, IsError, ReadOnly               bool
+		Navigation, IsError, ReadOnly, HasRegistry  bool
 		Problems                                    []string
 		Body                                        template.HTML
 	}{
-		Title: title, Section: section, ReadOnly: r.h.o.ReadOnly,
+		Title: title, Section: section, ReadOnly: r.h.o.ReadOnly, HasRegistry: r.cluster.HasRegistry,
 		Failure: r.failure, Node: r.h.o.Node, Navigation: r.session != nil, IsError: name == "error",
 		Problems: r.problems, Body: template.HTML(body.String()), // escaped by the template above
 	}

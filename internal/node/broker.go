@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/mirrorlink"
 	"github.com/stelelog/stele/internal/server/restorepoint"
+	"github.com/stelelog/stele/internal/server/schemalog"
 	"github.com/stelelog/stele/internal/server/sharepartition"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -63,6 +64,11 @@ type brokerPart struct {
 	shares           *sharepartition.Manager
 	shareCoordinator *coordinator.Shares
 	shareChannel     *interbroker.ShareChannel
+
+	schemaLog *schemalog.Log
+	registry  Registry // nil if it is not linked
+	// registryAddress is nil if the registry is off. It is set before the broker starts.
+	registryAddress *extension.RegistryAddress
 
 	watcher      *watch.Watcher
 	stopWatching func() // nil until the broker serves clients
@@ -144,6 +150,7 @@ func (b *brokerPart) start() error {
 	b.startShareGroups()
 	b.startClientMetrics()
 	b.startMirrorLinks()
+	b.openSchemaRegistry()
 	b.openWatcher()
 	b.lag = interbroker.NewLagMonitor(b.lifecycle, b.config.InterBrokerListener(), b.groups.Positions)
 	b.onStop(b.lag.Close)
@@ -371,6 +378,7 @@ func (b *brokerPart) serveClients() {
 		ID: b.id, ClusterID: b.data.ClusterID, Config: b.config, Broker: b.lifecycle, Replicas: b.replicas,
 		Groups: b.groups, Lag: b.lag, Txns: b.txns, Txn: b.txnChannel, Tier: b.tier, Points: b.points, Links: b.links,
 		Shares: b.shares, ShareCoordinator: b.shareCoordinator, ShareChannel: b.shareChannel, Watcher: b.watcher,
+		SchemaLog: b.schemaLog, Registry: b.registry, RegistryAddress: b.registryAddress,
 		History:    b.historyReader(),
 		LinkPoints: b.startPointsForLinks(),
 		Ledger:     b.ledger, Logger: b.logger, LogLevel: b.opts.LogLevel,

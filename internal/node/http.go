@@ -14,16 +14,18 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
 
-// httpPart serves http.listen: metrics, health checks, profiles and the web console.
+// httpPart serves http.listen: metrics, health checks, profiles and the web console. It also serves schema.registry.listen.
 type httpPart struct {
 	*shared
 	security *securityPart
 	broker   *brokerPart
 
 	endpoint         *metrics.Endpoint // nil if the node serves no HTTP
-	connections      evictingListener  // of endpoint
-	checkingPassword chan struct{}     // a lock, held while a client's password is verified
-	caughtUp         atomic.Bool       // see serveInSync
+	registryEndpoint *metrics.Endpoint // nil unless the node listens for clients of the schema registry
+	connections      connectionLimit   // of both endpoints
+	logins           loginCache
+	checkingPassword chan struct{} // a lock, held while a client's password is verified
+	caughtUp         atomic.Bool   // see serveInSync
 }
 
 // Readiness conditions reported by /readyz.
@@ -74,6 +76,11 @@ func (h *httpPart) start(collect func(metrics.Sink)) error {
 		return err
 	}
 	h.endpoint = endpoint
+	h.stopWithNode(endpoint)
+	return nil
+}
+
+func (h *httpPart) stopWithNode(endpoint *metrics.Endpoint) {
 	h.onStop(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
@@ -81,7 +88,6 @@ func (h *httpPart) start(collect func(metrics.Sink)) error {
 			h.logger.Warn("HTTP shutdown timed out; closing active requests", "cause", err)
 		}
 	})
-	return nil
 }
 
 // partitionMetrics serves /metrics/partitions?topic=NAME. Per-partition series are kept out of /metrics so that its

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"net"
@@ -15,14 +16,13 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// listenSocket opens the socket of http.listen, with TLS if http.security.protocol is SSL.
+// listenSocket opens the socket of http.listen or schema.registry.listen, with TLS if http.security.protocol is SSL.
 func (h *httpPart) listenSocket(network, address string) (net.Listener, error) {
 	l, err := h.opts.Listen(network, address)
 	if err != nil {
 		return nil, err
 	}
-	h.connections.Listener = l
-	l = &h.connections
+	l = limitedListener{l, &h.connections}
 	secured := h.security.secured(config.HTTPListener)
 	if secured == nil {
 		return l, nil
@@ -47,24 +47,37 @@ func (h *httpPart) principal(r *http.Request, ip net.IP) (security.Principal, er
 		}
 		return principal, err
 	}
-	// One at a time, with the delay after a failure, which bounds both the CPU time and the rate of guesses.
-	select {
-	case h.checkingPassword <- struct{}{}:
-		defer func() { <-h.checkingPassword }()
-	case <-r.Context().Done():
-		return security.Anonymous, r.Context().Err()
-	}
-	var listeners []*authn.Server
+	return h.verifyLogin(r.Context(), ip, "Basic", func(listeners []*authn.Server) (authn.Identity, error) {
+		return authn.VerifyPassword(h.security.credentials(), user, password, listeners...)
+	})
+}
+
+// clientAuthenticators returns the state of the client listeners that use TLS or SASL.
+func (h *httpPart) clientAuthenticators() (listeners []*authn.Server) {
 	for _, listener := range h.config.ClientListeners() {
 		if secured := h.security.secured(listener.Name); secured != nil && secured.Server() != nil {
 			listeners = append(listeners, secured.Server())
 		}
 	}
-	identity, err := authn.VerifyPassword(h.security.credentials(), user, password, listeners...)
+	return listeners
+}
+
+// verifyLogin calls verify with the clientAuthenticators, and records a failure. scheme is that of the header Authorization.
+func (h *httpPart) verifyLogin(
+	ctx context.Context, ip net.IP, scheme string, verify func([]*authn.Server) (authn.Identity, error),
+) (security.Principal, error) {
+	// One at a time, with the delay after a failure, which bounds both the CPU time and the rate of guesses.
+	select {
+	case h.checkingPassword <- struct{}{}:
+		defer func() { <-h.checkingPassword }()
+	case <-ctx.Done():
+		return security.Anonymous, ctx.Err()
+	}
+	identity, err := verify(h.clientAuthenticators())
 	if err != nil {
 		h.ledger.Record(h.logger, events.Entry{
 			Reason: events.AuthenticationFailed, Cause: err.Error(), Actor: "client at " + ip.String(),
-			Info: events.AuthenticationInfo{Host: ip.String(), Listener: config.HTTPListener, Mechanism: "Basic"},
+			Info: events.AuthenticationInfo{Host: ip.String(), Listener: config.HTTPListener, Mechanism: scheme},
 		})
 		// Not cut short if the client disconnects, and capped because other clients wait for the lock.
 		<-time.After(min(h.config.Duration(config.ConnectionFailedAuthenticationDelayMs), time.Second))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
 
 // hasConsole reports whether the web console is linked and enabled.
@@ -42,17 +43,17 @@ func (h *httpPart) mountConsole(pages *http.ServeMux) error {
 	return nil
 }
 
-// consoleURL returns the address of the console for a browser on this host.
-func (h *httpPart) consoleURL() string {
+// localURL returns the address of an endpoint for a client on this host, without a path.
+func (h *httpPart) localURL(endpoint *metrics.Endpoint) string {
 	scheme := "http://"
 	if h.security.secured(config.HTTPListener) != nil {
 		scheme = "https://"
 	}
-	host, port, _ := net.SplitHostPort(h.endpoint.Addr().String())
+	host, port, _ := net.SplitHostPort(endpoint.Addr().String())
 	if net.ParseIP(host).IsUnspecified() {
 		host = "localhost"
 	}
-	return scheme + net.JoinHostPort(host, port) + "/"
+	return scheme + net.JoinHostPort(host, port)
 }
 
 // consoleCluster returns how the console reaches the brokers, or why it cannot. It never includes the node's own
@@ -75,6 +76,7 @@ func (h *httpPart) consoleCluster() (ConsoleCluster, error) {
 	cluster := ConsoleCluster{
 		Bound: h.server.Addr(l.Name).String(), Advertised: net.JoinHostPort(l.Host, strconv.Itoa(int(l.Port))),
 		Mechanisms: mechanisms, ConnectedFor: h.server.ConnectedFor, ReserveDecoding: h.server.ReserveDecoding,
+		HasRegistry: h.broker.registryAddress != nil,
 	}
 	for _, advertised := range h.advertised() {
 		cluster.Hosts = append(cluster.Hosts, advertised.Host)

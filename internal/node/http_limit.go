@@ -9,11 +9,10 @@ import (
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
-// evictingListener keeps HTTP clients, which need no credentials, from taking the file descriptors of the logs. Above
+// connectionLimit keeps HTTP clients, which need no credentials, from taking the file descriptors of the logs. Above
 // its limit, it closes the oldest connection of the address with the most. If it stopped accepting instead, anyone could
 // make the node fail its liveness probe.
-type evictingListener struct {
-	net.Listener
+type connectionLimit struct {
 	limit int // of open connections
 
 	mu   sync.Mutex       // a leaf
@@ -22,7 +21,7 @@ type evictingListener struct {
 
 type evictableConn struct {
 	net.Conn
-	owner *evictingListener
+	owner *connectionLimit
 	host  string
 }
 
@@ -33,7 +32,13 @@ type temporaryError struct{ error }
 func (temporaryError) Temporary() bool { return true }
 func (temporaryError) Timeout() bool   { return false }
 
-func (l *evictingListener) Accept() (net.Conn, error) {
+// limitedListener is a socket whose connections count against a connectionLimit.
+type limitedListener struct {
+	net.Listener
+	connections *connectionLimit
+}
+
+func (l limitedListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if errors.Is(err, net.ErrClosed) {
 		return nil, err
@@ -42,15 +47,15 @@ func (l *evictingListener) Accept() (net.Conn, error) {
 		return nil, temporaryError{err}
 	}
 	host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
-	c := &evictableConn{Conn: conn, owner: l, host: host}
-	if victim := l.add(c); victim != nil {
+	c := &evictableConn{Conn: conn, owner: l.connections, host: host}
+	if victim := l.connections.add(c); victim != nil {
 		_ = victim.Close() // its server goroutine sees the error
 	}
 	return c, nil
 }
 
 // add registers c, and returns the connection to close if there are too many.
-func (l *evictingListener) add(c *evictableConn) *evictableConn {
+func (l *connectionLimit) add(c *evictableConn) *evictableConn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.open = append(l.open, c)
@@ -64,7 +69,7 @@ func (l *evictingListener) add(c *evictableConn) *evictableConn {
 	return slices.MaxFunc(l.open, func(a, b *evictableConn) int { return counts[a.host] - counts[b.host] })
 }
 
-func (l *evictingListener) usage() extension.LimitUsage {
+func (l *connectionLimit) usage() extension.LimitUsage {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return extension.LimitUsage{

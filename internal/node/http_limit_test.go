@@ -24,7 +24,7 @@ func (*failingListener) Close() error { return nil }
 
 func TestHTTPIsStillServedAfterAFailedAccept(t *testing.T) {
 	t.Parallel()
-	listener := &evictingListener{Listener: &failingListener{failures: []error{syscall.ENOMEM, net.ErrClosed}}}
+	listener := limitedListener{Listener: &failingListener{failures: []error{syscall.ENOMEM, net.ErrClosed}}}
 	if err := new(http.Server).Serve(listener); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("the server stopped with %v, want it to run until its listener is closed", err)
 	}

@@ -42,6 +42,9 @@ func (b *brokerPart) limits() []extension.LimitUsage {
 		b.shares.Limits())
 	limits = append(limits, b.replicas.ProducerUsage(b.maxProducers(b.lifecycle.Image())))
 	limits = append(limits, b.dirs.SmallSegmentUsage(b.maxSmallSegments(b.lifecycle.Image())))
+	if b.registryAddress != nil {
+		limits = append(limits, b.registry.Usage())
+	}
 	if b.clientMetrics != nil {
 		limits = append(limits, b.clientMetrics.Usage(), b.metricsExporter.Usage())
 	}

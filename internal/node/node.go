@@ -52,7 +52,7 @@ func newNode(c *config.Broker, logger *slog.Logger, opts Options) *Node {
 	}
 	n.http = &httpPart{
 		shared: n.shared, security: n.security, broker: n.broker, checkingPassword: make(chan struct{}, 1),
-		connections: evictingListener{limit: maxHTTPConnections(handleLimit())},
+		connections: connectionLimit{limit: maxHTTPConnections(handleLimit())},
 	}
 	return n
 }
@@ -98,6 +98,9 @@ func (n *Node) start(ctx context.Context) (err error) {
 		return err
 	}
 	if err := n.http.start(n.collect); err != nil {
+		return err
+	}
+	if err := n.http.startRegistry(); err != nil {
 		return err
 	}
 	if err := n.data.TakeOver(takeover); err != nil {

@@ -10,15 +10,21 @@ import (
 	"net/netip"
 	"net/url"
 	"strings"
+	"time"
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/fair"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/rpc"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/api"
+	"github.com/stelelog/stele/internal/server/schemalog"
 	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// The web console and the clients of the object stores need many libraries. This package imports none of them, so that
-// a program links them only if it passes them in Options.
+// The web console, the schema registry and the clients of the object stores need many libraries. This package imports none of
+// them, so that a program links them only if it passes them in Options.
 
 // Console is the web console of one node.
 type Console interface {
@@ -51,6 +57,23 @@ type ConsoleCluster struct {
 	Mechanisms []string
 	// Hosts are the node's advertised host names.
 	Hosts []string
+	// HasRegistry is set if the node serves the built-in schema registry.
+	HasRegistry bool
+}
+
+// Registry is the schema registry of one broker.
+type Registry interface {
+	api.SchemaRegistry
+	Usage() extension.LimitUsage
+}
+
+// RegistryOptions is what a broker tells its schema registry.
+type RegistryOptions struct {
+	Log        *schemalog.Log
+	Authorizer security.Authorizer
+	Now        func() time.Time
+	Logger     *slog.Logger
+	Ledger     *events.Ledger
 }
 
 // Stores maps the URL scheme of an object store to the function that opens it: "s3" to s3store.Open, "azblob" to
@@ -69,6 +92,9 @@ func (s Stores) checkLinked(scheme string) error {
 // ErrNoConsole means that a setting needs the web console, which Options lacks. It is wrapped in a NotLinkedError.
 var ErrNoConsole = errors.New("the web console is not linked: set node.Options.Console to webconsole.New")
 
+// ErrNoRegistry is like ErrNoConsole for the schema registry.
+var ErrNoRegistry = errors.New("the schema registry is not linked: run `stele serve` for it")
+
 // NoStoreError means that Options.Stores lacks the scheme of the store's URL. It is wrapped in a NotLinkedError.
 type NoStoreError struct{ Scheme string }
 
@@ -76,10 +102,10 @@ func (e *NoStoreError) Error() string {
 	return fmt.Sprintf("the client for %s:// URLs is not linked: add it to node.Options.Stores", e.Scheme)
 }
 
-// NotLinkedError reports a setting that needs the web console or the client of a store in a program without it.
+// NotLinkedError reports a setting that needs the web console, the registry or the client of a store in a program without it.
 type NotLinkedError struct {
 	Setting string
-	Err     error // ErrNoConsole or a *NoStoreError
+	Err     error // ErrNoConsole, ErrNoRegistry or a *NoStoreError
 }
 
 func (e *NotLinkedError) Error() string { return e.Setting + ": " + e.Err.Error() }
@@ -94,6 +120,9 @@ func (o Options) CheckLinked(c *config.Broker) error {
 				return &NotLinkedError{Setting: name, Err: ErrNoConsole}
 			}
 		}
+	}
+	if o.Registry == nil && c.String(config.SchemaRegistryListen) != "" {
+		return &NotLinkedError{Setting: config.SchemaRegistryListen.Name(), Err: ErrNoRegistry}
 	}
 	opensStore := c.HasRole("broker") && c.Bool(config.RemoteLogStorageSystemEnable) && o.Store == nil
 	if u, err := c.RemoteStorageURL(); opensStore && err == nil {

@@ -27,6 +27,10 @@ type Options struct {
 	Profiles http.Handler
 	// Console creates the web console; pass webconsole.New. If it is nil, the node has no console.
 	Console func(ConsoleOptions) (Console, error)
+	// Registry creates the schema registry; pass schemaregistry.New. If it is nil, the node has no registry.
+	Registry func(RegistryOptions) Registry
+	// DefaultRegistryAddress, unless it is empty, applies if schema.registry.listen is not set. If it is in use, the node runs on.
+	DefaultRegistryAddress string
 	// Stores has the clients of the object stores. Without any, the node supports only file:// URLs.
 	Stores Stores
 	// AWSIdentity lets a mirror link authenticate to MSK as this machine; pass s3store.AWSIdentity. If it is nil, such a

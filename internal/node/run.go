@@ -70,7 +70,15 @@ func (n *Node) ConsoleURL() string {
 	if n.HTTPAddr() == nil || n.broker.lifecycle == nil || !n.http.hasConsole() {
 		return ""
 	}
-	return n.http.consoleURL()
+	return n.http.localURL(n.http.endpoint) + "/"
+}
+
+// RegistryURL returns the address of the schema registry for a client on this host, or "" if this node listens for none.
+func (n *Node) RegistryURL() string {
+	if n.http.registryEndpoint == nil {
+		return ""
+	}
+	return n.http.localURL(n.http.registryEndpoint)
 }
 
 // logListeners logs the bound and advertised addresses, and records an event for each advertised address that is
@@ -95,6 +103,9 @@ func (n *Node) logListeners() {
 	}
 	if url := n.ConsoleURL(); url != "" {
 		n.logger.Info("console", "url", url)
+	}
+	if url := n.RegistryURL(); url != "" {
+		n.logger.Info("schema registry", "url", url)
 	}
 	for _, l := range n.config.ControllerListeners() {
 		n.logger.Info("controller listener", "name", l.Name, "bound", fmt.Sprint(n.server.Addr(l.Name)))

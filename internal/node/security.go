@@ -150,7 +150,8 @@ func (s *securityPart) listenerUses() (uses []authn.ListenerOptions, controller 
 	for i := range uses {
 		uses[i].Protocol, _ = c.SecurityProtocol(uses[i].Name) // validated by Parse
 	}
-	if c.String(config.HTTPSecurityProtocol) == "SSL" && c.String(config.HTTPListen) != "" {
+	servesHTTP := c.String(config.HTTPListen) != "" || c.String(config.SchemaRegistryListen) != ""
+	if c.String(config.HTTPSecurityProtocol) == "SSL" && servesHTTP {
 		uses = append(uses, authn.ListenerOptions{Name: config.HTTPListener, Protocol: config.SSL, Accept: true})
 	}
 	return uses, controller

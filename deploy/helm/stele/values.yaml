@@ -102,8 +102,8 @@ console:
 # Only the nodes can reach the listeners between nodes. This has no effect unless the network plug-in enforces policies.
 networkPolicy:
   enabled: true
-  # Who may reach the client listener, as the "from" of an ingress rule. Default: everyone with sasl.enabled, and
-  # otherwise only the pods of this namespace.
+  # Who may reach the client listener and the schema registry, as the "from" of an ingress rule. Default: everyone with
+  # sasl.enabled, and otherwise only the pods of this namespace.
   clients: []
   # Who may reach the HTTP listener, whose metrics name topics and groups. Default: everyone.
   monitoring: []

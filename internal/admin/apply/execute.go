@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/admin/desired"
+	"github.com/stelelog/stele/internal/admin/registry"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -35,6 +36,8 @@ type Executor struct {
 	Password func(user string) (string, error)
 	// Mechanisms are those for which a user gets the password.
 	Mechanisms []kadm.ScramMechanism
+	// Schemas has the files that the changes register.
+	Schemas Schemas
 	// DeleteTopics deletes those of the topics that exist.
 	DeleteTopics func(ctx context.Context, topics []string) error
 
@@ -84,6 +87,8 @@ func (x *Executor) steps() (steps []step) {
 	add(x.alterSettings, afterDefaults)
 	add(x.createTopic, x.selected(desired.OfTopic, desired.Create))
 	add(x.addPartitions, x.selected(desired.OfTopic, desired.Update))
+	add(withoutValidation(x.changeSubject), x.selected(desired.OfCompatibility))
+	add(withoutValidation(x.changeSubject), x.selected(desired.OfSchema))
 	add(x.alterQuotas, x.selected(desired.OfQuota))
 	add(x.storeApplication, x.selected(desired.OfApplication))
 	add(withoutValidation(x.alterACLs), x.selected(desired.OfACL, desired.Create))
@@ -146,7 +151,8 @@ func (x *Executor) Validate(ctx context.Context) (v Validation, err error) {
 // respond, if brokers may still be registering, or if another run has just made the same change.
 func MayPass(err error) bool {
 	lostRace := admin.IsTopicExists(err) || errors.Is(err, kerr.InvalidPartitions) || errors.Is(err, kerr.ResourceNotFound)
-	return !admin.IsRejection(err) || lostRace || errors.Is(err, kerr.InvalidReplicationFactor)
+	isRejected := admin.IsRejection(err) || registry.IsRejection(err)
+	return !isRejected || lostRace || errors.Is(err, kerr.InvalidReplicationFactor)
 }
 
 // Execute makes the changes, and passes those of each successful request to done. It stops at the first error.

@@ -33,13 +33,15 @@ const (
 	OfUser           Kind = "user"        // an Update replaces the password
 	OfACL            Kind = "ACL"
 	OfQuota          Kind = "quota"
+	OfSchema         Kind = "schema" // a new version of a subject
+	OfCompatibility  Kind = "compatibility"
 )
 
 // A Change removes one difference between a file and a cluster.
 type Change struct {
 	Action Action `json:"action"`
 	Kind   Kind   `json:"kind"`
-	// Name is that of the topic, application, user, principal or quota entity. It is "" for a cluster setting.
+	// Name is that of the topic, application, user, principal, quota entity or subject. It is "" for a cluster setting.
 	Name   string `json:"name,omitempty"`
 	Detail string `json:"detail,omitempty"`
 	// Line is 0 for the deletion of something that the file does not mention.
@@ -60,9 +62,9 @@ func (c Change) String() string {
 	switch c.Kind {
 	case OfTopic, OfTopicSetting:
 		subject = "topic " + c.Name
-	case OfUser, OfApplication:
+	case OfUser, OfApplication, OfSchema:
 		subject += " " + c.Name
-	case OfACL, OfQuota:
+	case OfACL, OfQuota, OfCompatibility:
 		subject += " of " + c.Name
 	}
 	if c.Detail == "" {
@@ -83,6 +85,8 @@ type Options struct {
 	UnneededUsers []string
 	// OnlyCheck is set if the plan will not be executed.
 	OnlyCheck bool
+	// SchemaChanges are those for File.Subjects. Only the registry can tell whether two texts are the same schema.
+	SchemaChanges []Change
 }
 
 // Plan is the result of Compare. It must not be executed if it has Problems.
@@ -108,6 +112,7 @@ func Compare(file *File, cluster *Cluster, options Options) Plan {
 	c.compareUsers()
 	c.compareACLs()
 	c.compareQuotas()
+	c.Changes = append(c.Changes, options.SchemaChanges...)
 	c.checkStandby()
 	return c.Plan
 }

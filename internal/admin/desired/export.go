@@ -13,12 +13,13 @@ import (
 )
 
 // Export returns a file that describes a cluster. The sections users and acls have only what no entry of an application
-// or a person implies. The file has no passwords, no super users, and no topics of Stele's own commands.
+// or a person implies. The file has no passwords, no super users, no schemas, and no topics of Stele's own
+// commands or of the schema registry.
 func Export(cluster *Cluster) ([]byte, error) {
 	root := mapping(0)
 	topics := put(root, "topics", mapping(0))
 	for _, name := range sortedKeys(cluster.Topics) {
-		if kafka.IsToolTopic(name) {
+		if kafka.IsToolTopic(name) || name == kafka.SchemasTopic {
 			continue
 		}
 		topic := cluster.Topics[name]

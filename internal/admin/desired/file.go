@@ -20,8 +20,10 @@ type File struct {
 	// Users has the entries of the sections applications, people and users.
 	Users []User
 	// ACLs has the ACLs of the section acls and those that the applications need, each with its line.
-	ACLs     map[ACL]int
-	Quotas   []Quota
+	ACLs   map[ACL]int
+	Quotas []Quota
+	// Subjects are in the order of the file, in which they are registered.
+	Subjects []Subject
 	Settings Settings // the defaults of all brokers
 	// Sections has the line of each section that is present, even if the section is empty.
 	Sections map[string]int
@@ -52,6 +54,17 @@ type User struct {
 
 // isDescribed reports whether the user's entry says all that the user may do.
 func (u User) isDescribed() bool { return u.IsApplication || u.Role != "" }
+
+// Subject is a subject of the schema registry. At least one of File and Compatibility is set.
+type Subject struct {
+	Name string
+	Line int
+	// File is the path of a schema that must be one of the subject's versions.
+	File string
+	// References maps the names by which File refers to other schemas to a SUBJECT or SUBJECT@VERSION.
+	References    Settings
+	Compatibility string
+}
 
 // Quota has the client quotas of one entity (KIP-546).
 type Quota struct {

@@ -19,7 +19,8 @@ import (
 // Parse reads a file. Its error is a Problems with all that can be found wrong without a cluster.
 func Parse(text []byte) (*File, error) {
 	p := parser{file: &File{ACLs: map[ACL]int{}, Sections: map[string]int{}}}
-	sections := p.fields(p.document(text), "the file", "topics", "applications", "people", "users", "acls", "quotas", "settings")
+	sections := p.fields(p.document(text), "the file", "topics", "applications", "people", "users", "acls", "quotas", "settings",
+		"schemas")
 	for name, node := range sections {
 		p.file.Sections[name] = node.Line
 	}
@@ -40,6 +41,9 @@ func Parse(text []byte) (*File, error) {
 	}
 	for _, node := range p.list(sections["quotas"], "quotas") {
 		p.quota(node)
+	}
+	for _, e := range p.entries(sections["schemas"], "schemas") {
+		p.subject(e)
 	}
 	p.file.Settings = p.settings(sections["settings"], "settings", checkClusterSetting)
 	if err := p.problems.Err(); err != nil {
@@ -67,6 +71,19 @@ func (p *parser) topic(e entry) {
 		Replicas:   p.count(fields["replicas"], "replicas", math.MaxInt16),
 		Settings:   p.settings(fields["settings"], "settings", checkTopicSetting),
 	})
+}
+
+func (p *parser) subject(e entry) {
+	fields := p.fields(e.value, "subject "+e.key, "file", "references", "compatibility")
+	subject := Subject{
+		Name: e.key, Line: e.line, File: p.name(fields["file"], "file"),
+		References:    p.settings(fields["references"], "references", func(_, _ string) error { return nil }),
+		Compatibility: strings.ToUpper(p.name(fields["compatibility"], "compatibility")),
+	}
+	if e.key == "" || (fields["file"] == nil && (fields["compatibility"] == nil || fields["references"] != nil)) {
+		p.problems.Add(e.line, "a subject needs a name and a file, as in `orders-value: {file: order.avsc}`, or only a compatibility")
+	}
+	p.file.Subjects = append(p.file.Subjects, subject)
 }
 
 func (p *parser) settings(node *yaml.Node, what string, check func(name, value string) error) Settings {

@@ -42,8 +42,9 @@ type Decoded struct {
 	schema *Schema // encodes data of the same type, with the same header
 }
 
-// JSON decodes a key or value with its schema. The error is ErrNoSchema, or says why the schema did not decode the data.
-func (d *Decoder) JSON(ctx context.Context, part Part, data []byte) (Decoded, error) {
+// JSON decodes a key or value with its schema. header is the result of Part.SchemaHeader. The error is ErrNoSchema, or says why the
+// schema did not decode the data.
+func (d *Decoder) JSON(ctx context.Context, part Part, data, header []byte) (Decoded, error) {
 	if d == nil || data == nil {
 		return Decoded{}, ErrNoSchema
 	}
@@ -54,23 +55,33 @@ func (d *Decoder) JSON(ctx context.Context, part Part, data []byte) (Decoded, er
 		}
 		return decoded, nil
 	}
-	if d.Registry == nil || !HasSchemaHeader(data) {
+	name := NameOfSchema(data, header)
+	if d.Registry == nil || name.IsZero() {
 		return Decoded{}, ErrNoSchema
 	}
 	var decoded Decoded
-	registered, err := d.Registry.schema(ctx, schemaID(data), &d.lookups)
-	if err == nil {
+	inHeader, index := cutHeader(header)
+	registered, err := d.Registry.schema(ctx, name, &d.lookups)
+	// Binary data such as a 64-bit key can start like an ID. Whoever has named a registry expects IDs, but the built-in one is
+	// asked in any case.
+	mayBePlain := inHeader.IsZero() && (d.Registry.isBuiltIn || !HasSchemaHeader(data))
+	switch {
+	case errors.Is(err, ErrNoRegistry) || (mayBePlain && errors.Is(err, errNotRegistered)):
+		return Decoded{}, ErrNoSchema
+	case err == nil && inHeader.IsZero():
 		decoded, err = registered.decodeWithHeader(data)
+	case err == nil:
+		decoded, err = registered.decodeBare(data, index)
 	}
 	if err != nil {
-		return Decoded{}, fmt.Errorf("not decoded with schema %d: %w", schemaID(data), err)
+		return Decoded{}, fmt.Errorf("not decoded with schema %s: %w", name, err)
 	}
 	return decoded, nil
 }
 
-// Decode returns data as decoded by its schema, or else Plain(data) with the reason.
-func (d *Decoder) Decode(ctx context.Context, data []byte) View {
-	decoded, err := d.JSON(ctx, Value, data)
+// Decode returns data as decoded by its schema, or else Plain(data) with the reason. header is as for JSON.
+func (d *Decoder) Decode(ctx context.Context, data, header []byte) View {
+	decoded, err := d.JSON(ctx, Value, data, header)
 	if err != nil {
 		v := Plain(data)
 		if !errors.Is(err, ErrNoSchema) {

@@ -157,6 +157,15 @@ func (v View) Tokens() []Token {
 	return append(tokens, Token{Text: text[end:]})
 }
 
+// IndentJSON returns text with a line for each member, unless it is no JSON or is very deep.
+func IndentJSON(text string) string {
+	var indented bytes.Buffer
+	if tooDeep(text) || json.Indent(&indented, []byte(text), "", "  ") != nil {
+		return text
+	}
+	return indented.String()
+}
+
 // tooDeep reports whether JSON is nested beyond maxDepth. Indentation grows with the square of the depth.
 func tooDeep(text string) bool {
 	depth, quoted := 0, false

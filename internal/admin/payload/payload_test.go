@@ -67,7 +67,7 @@ func TestDecodesSchemasAndRejectsHostileOnes(t *testing.T) {
 		"\xff\x01":                                   "hex ff 01",
 		strings.Repeat("[", 9) + " 1 " + "]]]]]]]]]": "JSON [[[[[[[[[1]",
 	} {
-		v := (&Decoder{Registry: registry}).Decode(t.Context(), []byte(data))
+		v := (&Decoder{Registry: registry}).Decode(t.Context(), []byte(data), nil)
 		if got := v.Format + " " + v.Preview() + " " + v.Note; !strings.Contains(got, want) {
 			t.Errorf("%q: got %s, want %s", data, got, want)
 		}

@@ -45,7 +45,7 @@ func compileProtobuf(ctx context.Context, root source, open opener, l *limits) (
 			text, err = open(name)
 		}
 		if err != nil {
-			if builtIn, found := builtInImport(name); found {
+			if builtIn, found := BuiltInImport(name); found {
 				return builtIn, nil
 			}
 			return protocompile.SearchResult{}, err

@@ -26,8 +26,8 @@ import (
 	_ "google.golang.org/genproto/googleapis/type/timeofday"
 )
 
-// builtInImport returns a file that registries provide themselves, so that schemas import it without a reference.
-func builtInImport(name string) (result protocompile.SearchResult, found bool) {
+// BuiltInImport returns a file that registries provide themselves, so that schemas import it without a reference.
+func BuiltInImport(name string) (result protocompile.SearchResult, found bool) {
 	if strings.HasPrefix(name, "google/type/") {
 		file, err := protoregistry.GlobalFiles.FindFileByPath(name)
 		return protocompile.SearchResult{Desc: file}, err == nil

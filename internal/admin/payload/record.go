@@ -74,7 +74,7 @@ func checksum(raw, text []byte) string {
 // WriteRecord writes r as one line of JSON, from which ParseRecord restores its key, value, headers, timestamp and
 // partition exactly. It fails only if w does.
 func (d *Decoder) WriteRecord(ctx context.Context, w io.Writer, r *kgo.Record) error {
-	key, value := d.showPart(ctx, Key, r.Key), d.showPart(ctx, Value, r.Value)
+	key, value := d.showPart(ctx, Key, r.Key, r), d.showPart(ctx, Value, r.Value, r)
 	record := jsonRecord{
 		Topic: r.Topic, Partition: &r.Partition, Offset: r.Offset, LeaderEpoch: r.LeaderEpoch,
 		Timestamp: new(r.Timestamp.UnixMilli()),
@@ -91,8 +91,8 @@ func (d *Decoder) WriteRecord(ctx context.Context, w io.Writer, r *kgo.Record) e
 	return encoder.Encode(record)
 }
 
-func (d *Decoder) showPart(ctx context.Context, part Part, data []byte) jsonPart {
-	decoded, err := d.JSON(ctx, part, data)
+func (d *Decoder) showPart(ctx context.Context, part Part, data []byte, of *kgo.Record) jsonPart {
+	decoded, err := d.JSON(ctx, part, data, part.SchemaHeaderOf(of))
 	if errors.Is(err, ErrNoSchema) {
 		return showPlain(data)
 	}
@@ -137,14 +137,6 @@ func (d *Decoder) ParseRecord(ctx context.Context, line []byte) (*kgo.Record, er
 		}
 		r.Timestamp = time.UnixMilli(*in.Timestamp)
 	}
-	r.Key, err = d.parsePart(ctx, Key, jsonPart{shown: in.Key, raw: in.KeyBase64, schema: in.KeySchema})
-	if err != nil {
-		return nil, fmt.Errorf("key: %w", err)
-	}
-	r.Value, err = d.parsePart(ctx, Value, jsonPart{shown: in.Value, raw: in.ValueBase64, schema: in.ValueSchema})
-	if err != nil {
-		return nil, fmt.Errorf("value: %w", err)
-	}
 	for i, h := range in.Headers {
 		key, err := parsePlain(Key, jsonPart{shown: h.Key, raw: h.KeyBase64})
 		if err == nil && key == nil {
@@ -158,6 +150,14 @@ func (d *Decoder) ParseRecord(ctx context.Context, line []byte) (*kgo.Record, er
 			return nil, fmt.Errorf("headers[%d].value: %w", i, err)
 		}
 		r.Headers = append(r.Headers, kgo.RecordHeader{Key: string(key), Value: value})
+	}
+	r.Key, err = d.parsePart(ctx, Key, jsonPart{shown: in.Key, raw: in.KeyBase64, schema: in.KeySchema}, r)
+	if err != nil {
+		return nil, fmt.Errorf("key: %w", err)
+	}
+	r.Value, err = d.parsePart(ctx, Value, jsonPart{shown: in.Value, raw: in.ValueBase64, schema: in.ValueSchema}, r)
+	if err != nil {
+		return nil, fmt.Errorf("value: %w", err)
 	}
 	return r, nil
 }
@@ -204,13 +204,14 @@ func parsePlain(part Part, p jsonPart) ([]byte, error) {
 	return []byte(text), nil
 }
 
-func (d *Decoder) parsePart(ctx context.Context, part Part, p jsonPart) ([]byte, error) {
+// parsePart returns the bytes of a key or value. The record of must have its headers.
+func (d *Decoder) parsePart(ctx context.Context, part Part, p jsonPart, of *kgo.Record) ([]byte, error) {
 	chosen := d.Schemas[part]
 	switch {
 	case p.schema != nil && p.shown == nil:
 		return nil, fmt.Errorf("it was removed; set it to null, or remove %sSchema too to write the original bytes", part)
 	case p.schema != nil && p.raw != nil:
-		return d.parseDecoded(ctx, part, p)
+		return d.parseDecoded(ctx, part, p, part.SchemaHeaderOf(of))
 	case p.shown == nil || p.raw != nil || p.isNull():
 		return parsePlain(part, p)
 	case chosen != nil:
@@ -222,7 +223,7 @@ func (d *Decoder) parsePart(ctx context.Context, part Part, p jsonPart) ([]byte,
 }
 
 // parseDecoded returns the bytes of a part that has all the fields that WriteRecord gives to decoded data.
-func (d *Decoder) parseDecoded(ctx context.Context, part Part, p jsonPart) ([]byte, error) {
+func (d *Decoder) parseDecoded(ctx context.Context, part Part, p jsonPart, header []byte) ([]byte, error) {
 	chosen := d.Schemas[part]
 	edited := checksum(p.raw, p.shown) != p.schema.Checksum
 	if !edited && chosen == nil {
@@ -231,7 +232,7 @@ func (d *Decoder) parseDecoded(ctx context.Context, part Part, p jsonPart) ([]by
 	if edited && p.isNull() {
 		return nil, nil
 	}
-	original, err := d.JSON(ctx, part, p.raw)
+	original, err := d.JSON(ctx, part, p.raw, header)
 	// In the registry of another cluster, the same ID can belong to another schema.
 	sameSchema := err == nil && checksum(p.raw, original.JSON) == p.schema.Checksum
 	switch {

@@ -21,10 +21,20 @@ const failureLifetime = 30 * time.Second
 // Latest stands for the newest version of a subject.
 const Latest = -1
 
+// BuiltInURL stands for the cluster's own registry in the requests of a RegistryOptions.BuiltIn.
+const BuiltInURL = "http://built-in"
+
+// ErrNoRegistry is the error of a RegistryOptions.BuiltIn whose cluster serves no registry.
+var ErrNoRegistry = errors.New("the cluster's schema registry is off; set schema.registry.listen on its brokers")
+
+var errNotRegistered = errors.New("it is not in the schema registry")
+
 // RegistryOptions say how to reach a schema registry.
 type RegistryOptions struct {
 	// URLs start with http:// or https://, and are tried in order.
 	URLs []string
+	// BuiltIn, unless it is nil, reaches the cluster's own registry. It is used if there are no URLs.
+	BuiltIn http.RoundTripper
 	// UserInfo is USER:PASSWORD, and Token is a bearer token. Both may be empty.
 	UserInfo, Token string
 	// Dial and DialTLS open the connections, as in http.Transport. Both may be nil.
@@ -37,13 +47,14 @@ type RegistryOptions struct {
 type Registry struct {
 	client      *sr.Client
 	limits      *limits
+	isBuiltIn   bool
 	credentials string // the settings to check if the registry denies access
 
 	fetching sync.Mutex // held during a lookup, so that each schema is compiled once
 	outage   lookup     // the last lookup that got no response; guarded by fetching
 
 	mu      sync.RWMutex
-	lookups map[int]lookup // by schema ID
+	lookups map[SchemaName]lookup
 	bytes   int
 }
 
@@ -57,13 +68,13 @@ type lookup struct {
 
 func (l lookup) valid() bool { return l.schema != nil || time.Since(l.at) < failureLifetime }
 
-// NewRegistry returns a client of a registry, or nil if there are no URLs. It contacts no server.
+// NewRegistry returns a client of a registry, or nil if o names none. It contacts no server.
 func NewRegistry(o RegistryOptions) (*Registry, error) {
-	if len(o.URLs) == 0 {
+	if len(o.URLs) == 0 && o.BuiltIn == nil {
 		return nil, nil
 	}
 	r := &Registry{
-		limits: commandLimits(), lookups: map[int]lookup{},
+		limits: commandLimits(), lookups: map[SchemaName]lookup{}, isBuiltIn: len(o.URLs) == 0,
 		credentials: "basic.auth.user.info or bearer.auth.token in the profile",
 	}
 	if o.InBroker {
@@ -79,7 +90,10 @@ func NewRegistry(o RegistryOptions) (*Registry, error) {
 			return nil, errors.New("a URL must not contain credentials; set " + r.credentials)
 		}
 	}
-	transport := &http.Transport{DialContext: o.Dial, DialTLSContext: o.DialTLS, DisableKeepAlives: true}
+	var transport http.RoundTripper = &http.Transport{DialContext: o.Dial, DialTLSContext: o.DialTLS, DisableKeepAlives: true}
+	if r.isBuiltIn {
+		transport, o.URLs = o.BuiltIn, []string{BuiltInURL}
+	}
 	options := []sr.ClientOpt{sr.URLs(o.URLs...), sr.UserAgent("stele"), sr.HTTPClient(&http.Client{
 		Transport:     limitedTransport{transport, int64(r.limits.schemaBytes)},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -94,6 +108,9 @@ func NewRegistry(o RegistryOptions) (*Registry, error) {
 	r.client, err = sr.NewClient(options...)
 	return r, err
 }
+
+// Client returns the client of the registry's API.
+func (r *Registry) Client() *sr.Client { return r.client }
 
 // limitedTransport fails the reading of a response that has more than limit bytes.
 type limitedTransport struct {
@@ -125,7 +142,7 @@ func (r *Registry) BySubject(ctx context.Context, subject string, version int, m
 
 // ByID returns a schema for encoding. message names a Protobuf message type, and may be empty if there is only one.
 func (r *Registry) ByID(ctx context.Context, id int, message string) (*Schema, error) {
-	s, err := r.schema(ctx, id, new(atomic.Int32))
+	s, err := r.schema(ctx, SchemaName{ID: id}, new(atomic.Int32))
 	if err != nil {
 		return nil, fmt.Errorf("schema %d: %w", id, err)
 	}
@@ -137,27 +154,33 @@ func (r *Registry) explain(err error) error {
 	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
 		return fmt.Errorf("the schema registry's response has more than %d bytes", r.limits.schemaBytes)
 	}
+	if errors.Is(err, ErrNoRegistry) {
+		return ErrNoRegistry
+	}
 	response, responded := errors.AsType[*sr.ResponseError](err)
 	if !responded {
 		return fmt.Errorf("schema registry: %w", err)
 	}
 	switch response.StatusCode {
 	case http.StatusUnauthorized, http.StatusForbidden:
+		if r.isBuiltIn {
+			return response // names the missing ACL
+		}
 		return fmt.Errorf("the schema registry denied access (HTTP %d); check %s", response.StatusCode, r.credentials)
 	case http.StatusNotFound:
-		return errors.New("it is not in the schema registry")
+		return errNotRegistered
 	}
 	return fmt.Errorf("the schema registry responded with HTTP %d: %.200s", response.StatusCode, response.Message)
 }
 
 // schema returns a schema from the cache or the registry. requested counts the caller's requests to the registry.
-func (r *Registry) schema(ctx context.Context, id int, requested *atomic.Int32) (*Schema, error) {
-	if l := r.cached(id); l.valid() {
+func (r *Registry) schema(ctx context.Context, name SchemaName, requested *atomic.Int32) (*Schema, error) {
+	if l := r.cached(name); l.valid() {
 		return l.schema, l.err
 	}
 	r.fetching.Lock()
 	defer r.fetching.Unlock()
-	if l := r.cached(id); l.valid() {
+	if l := r.cached(name); l.valid() {
 		return l.schema, l.err
 	}
 	// Without this, each further ID would wait for the timeout again.
@@ -170,12 +193,15 @@ func (r *Registry) schema(ctx context.Context, id int, requested *atomic.Int32) 
 	limited, cancel := context.WithTimeout(ctx, r.limits.timeout)
 	defer cancel()
 	loader := schemaLoader{registry: r, seen: map[string]bool{}}
-	s, err := recovering(func() (*Schema, error) { return loader.load(limited, id) })
+	s, err := recovering(func() (*Schema, error) { return loader.load(limited, name) })
 	if ctx.Err() != nil {
 		return s, err // a failure is the caller's own, and must not be cached for others
 	}
 	l := lookup{schema: s, err: err, size: loader.size, at: time.Now()}
-	r.remember(id, l)
+	r.remember(name, l)
+	if errors.Is(err, ErrNoRegistry) {
+		r.outage = l
+	}
 	if limited.Err() != nil {
 		requested.Store(r.limits.lookups)
 		if _, unanswered := errors.AsType[*url.Error](err); unanswered {
@@ -185,13 +211,13 @@ func (r *Registry) schema(ctx context.Context, id int, requested *atomic.Int32) 
 	return s, err
 }
 
-func (r *Registry) cached(id int) lookup {
+func (r *Registry) cached(name SchemaName) lookup {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.lookups[id]
+	return r.lookups[name]
 }
 
-func (r *Registry) remember(id int, l lookup) {
+func (r *Registry) remember(name SchemaName, l lookup) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.bytes += l.size
@@ -199,7 +225,7 @@ func (r *Registry) remember(id int, l lookup) {
 		clear(r.lookups)
 		r.bytes = l.size
 	}
-	r.lookups[id] = l
+	r.lookups[name] = l
 }
 
 // schemaLoader fetches one schema with its references, and compiles it.
@@ -210,16 +236,21 @@ type schemaLoader struct {
 	size     int
 }
 
-func (l *schemaLoader) load(ctx context.Context, id int) (*Schema, error) {
-	registered, err := l.registry.client.SchemaByID(ctx, id)
+func (l *schemaLoader) load(ctx context.Context, name SchemaName) (_ *Schema, err error) {
+	registered := sr.SubjectSchema{ID: name.ID}
+	if name.ID != 0 {
+		registered.Schema, err = l.registry.client.SchemaByID(ctx, name.ID)
+	} else {
+		registered, err = l.registry.client.SchemaByGUID(ctx, name.String())
+	}
 	if err != nil {
 		return nil, l.registry.explain(err)
 	}
-	root := source{fmt.Sprint("schema-", id), registered.Schema}
+	root := source{"schema-" + name.String(), registered.Schema.Schema}
 	if err := l.add(ctx, root, registered.References); err != nil {
 		return nil, err
 	}
-	s := &Schema{name: fmt.Sprint("schema ", id), id: id, limits: l.registry.limits}
+	s := &Schema{name: "schema " + name.String(), id: registered.ID, limits: l.registry.limits}
 	switch registered.Type {
 	case sr.TypeJSON:
 		s.format = formatJSON
@@ -251,9 +282,10 @@ func (l *schemaLoader) add(ctx context.Context, s source, references []sr.Schema
 		if len(l.seen) > limits.references {
 			return fmt.Errorf("the schema has more than %d references", limits.references)
 		}
-		referenced, err := l.registry.client.SchemaByVersion(ctx, ref.Subject, ref.Version)
+		referenced, err := l.registry.client.SchemaByVersion(sr.WithParams(ctx, sr.ShowDeleted), ref.Subject, ref.Version)
 		if err != nil {
-			return fmt.Errorf("reference %s: %w", ref.Name, l.registry.explain(err))
+			// Not wrapped, because the schema itself is registered.
+			return fmt.Errorf("reference %s: %v", ref.Name, l.registry.explain(err))
 		}
 		if err := l.add(ctx, source{ref.Name, referenced.Schema.Schema}, referenced.References); err != nil {
 			return err

@@ -41,12 +41,15 @@ type limits struct {
 	oneAtATime *sync.Mutex
 }
 
+// convertingInBroker is shared, because each request of the console has its own client of the built-in registry.
+var convertingInBroker sync.Mutex
+
 // brokerLimits protect a broker from the users of its console.
 func brokerLimits() *limits {
 	return &limits{
 		input: MaxDecoded, output: 4 * MaxDecoded, depth: maxDepth, protobufName: 128,
 		schemaBytes: 256 << 10, references: 32, cachedSchemas: 256, cachedBytes: 2 << 20,
-		lookups: 16, timeout: 2 * time.Second, oneAtATime: new(sync.Mutex),
+		lookups: 16, timeout: 2 * time.Second, oneAtATime: &convertingInBroker,
 	}
 }
 
@@ -110,18 +113,9 @@ type Schema struct {
 	header []byte // precedes the data; empty if id is 0
 	codec  codec
 	limits *limits
+	// isInHeader is set if a header of the record names the schema. The field header is then empty.
+	isInHeader bool
 }
-
-// headerSize is that of the zero byte and the schema ID. In Protobuf, the index of the message type follows.
-const headerSize = 5
-
-// HasSchemaHeader reports whether data starts like the registry's wire format: a zero byte and a positive schema ID.
-// IDs above 2^24 are not accepted, and neither is 0, because small binary integers would match.
-func HasSchemaHeader(data []byte) bool {
-	return len(data) >= headerSize && data[0] == 0 && data[1] == 0 && schemaID(data) > 0
-}
-
-func schemaID(data []byte) int { return int(binary.BigEndian.Uint32(data[1:])) }
 
 // LoadSchema compiles a local file, whose name must end in .avsc, .proto or .json. Data that it encodes has no schema
 // ID. message names a Protobuf message type, and may be empty if the file has only one. Protobuf imports and JSON
@@ -187,14 +181,26 @@ func (s Schema) forMessage(name string) (*Schema, error) {
 
 // decodeWithHeader decodes data in the registry's wire format, as the message type that its header names.
 func (s Schema) decodeWithHeader(data []byte) (decoded Decoded, err error) {
-	body := data[headerSize:]
+	id, body := cutID(data)
 	if file, isProtobuf := s.codec.(protobufCodec); isProtobuf {
 		s.codec, body, err = file.indexed(body)
 		if err != nil {
 			return Decoded{}, err
 		}
 	}
-	s.id, s.header = schemaID(data), data[:len(data)-len(body)]
+	s.id, s.header = id, data[:len(data)-len(body)]
+	return s.decode(data)
+}
+
+// decodeBare decodes data whose schema is named in a header of the record. index is the rest of that header.
+func (s Schema) decodeBare(data, index []byte) (decoded Decoded, err error) {
+	if file, isProtobuf := s.codec.(protobufCodec); isProtobuf {
+		s.codec, _, err = file.indexed(index)
+		if err != nil {
+			return Decoded{}, err
+		}
+	}
+	s.isInHeader = true
 	return s.decode(data)
 }
 
@@ -206,7 +212,7 @@ func (s *Schema) decode(data []byte) (Decoded, error) {
 	}
 	text, err := s.limits.convert(body, s.codec.toJSON)
 	// The header is tried second, because Avro data without a header can start with two zeros as well.
-	if err != nil && s.id == 0 && HasSchemaHeader(data) {
+	if id, _ := cutID(data); err != nil && s.id == 0 && !s.isInHeader && id > 0 {
 		return s.decodeWithHeader(data)
 	}
 	if err != nil {

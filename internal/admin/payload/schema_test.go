@@ -173,7 +173,7 @@ func TestProtobufWithImportsReferencesAndNestedTypes(t *testing.T) {
 	if header := "\x00\x00\x00\x00\x02\x04\x02\x00"; !strings.HasPrefix(string(data), header) {
 		t.Fatalf("encoded %q, %v; want the header %q", data, err, header)
 	}
-	if decoded, err := (&Decoder{Registry: registry}).JSON(t.Context(), Value, data); string(decoded.JSON) != text {
+	if decoded, err := (&Decoder{Registry: registry}).JSON(t.Context(), Value, data, nil); string(decoded.JSON) != text {
 		t.Errorf("decoded %s, %v; want %s", decoded.JSON, err, text)
 	}
 	for text, words := range map[string]string{

@@ -204,20 +204,20 @@ func (s *Search) hasHeaders(r *records.ScannedRecord) bool {
 
 // matchesContent checks the conditions that may need decoding, the cheapest first. It returns false with an error.
 func (s *Search) matchesContent(ctx context.Context, r *records.ScannedRecord) (bool, error) {
-	if matches, err := s.hasKey(ctx, r.Key); !matches {
+	if matches, err := s.hasKey(ctx, r.Key, r.Headers); !matches {
 		return false, err
 	}
 	if matches, err := s.hasText(ctx, r); !matches {
 		return false, err
 	}
-	return s.meetsExpression(ctx, r.Value)
+	return s.meetsExpression(ctx, r.Value, r.Headers)
 }
 
-var errNoRegistry = errors.New("seems to have a schema, but no schema registry is in use")
+var errNoRegistry = errors.New("seems to have a schema, but no schema registry is in use, or the cluster's own lacks that schema")
 
 // decode returns data as JSON, or nil if it has no schema.
-func (s *Search) decode(ctx context.Context, part payload.Part, data []byte) ([]byte, error) {
-	decoded, err := s.o.Decoder.JSON(ctx, part, data)
+func (s *Search) decode(ctx context.Context, part payload.Part, data []byte, headers []record.Header) ([]byte, error) {
+	decoded, err := s.o.Decoder.JSON(ctx, part, data, part.SchemaHeader(headers))
 	if !errors.Is(err, payload.ErrNoSchema) {
 		return decoded.JSON, err
 	}
@@ -227,12 +227,12 @@ func (s *Search) decode(ctx context.Context, part payload.Part, data []byte) ([]
 	return nil, nil
 }
 
-func (s *Search) hasKey(ctx context.Context, key []byte) (bool, error) {
+func (s *Search) hasKey(ctx context.Context, key []byte, headers []record.Header) (bool, error) {
 	wanted := s.selection.Key
 	if wanted == "" || string(key) == wanted {
 		return true, nil
 	}
-	decoded, err := s.decode(ctx, payload.Key, key)
+	decoded, err := s.decode(ctx, payload.Key, key, headers)
 	if err != nil || decoded == nil {
 		return false, err
 	}
@@ -248,8 +248,8 @@ func (s *Search) hasText(ctx context.Context, r *records.ScannedRecord) (bool, e
 	if len(s.lowerText) == 0 || contains(r.Key) || contains(r.Value) || slices.ContainsFunc(r.Headers, inHeader) {
 		return true, nil
 	}
-	key, keyErr := s.decode(ctx, payload.Key, r.Key)
-	value, valueErr := s.decode(ctx, payload.Value, r.Value)
+	key, keyErr := s.decode(ctx, payload.Key, r.Key, r.Headers)
+	value, valueErr := s.decode(ctx, payload.Value, r.Value, r.Headers)
 	if contains(key) || contains(value) {
 		return true, nil
 	}
@@ -260,11 +260,11 @@ func (s *Search) hasText(ctx context.Context, r *records.ScannedRecord) (bool, e
 	return false, cmp.Or(valueErr, keyErr)
 }
 
-func (s *Search) meetsExpression(ctx context.Context, value []byte) (bool, error) {
+func (s *Search) meetsExpression(ctx context.Context, value []byte, headers []record.Header) (bool, error) {
 	if s.where == nil {
 		return true, nil
 	}
-	decoded, err := s.decode(ctx, payload.Value, value)
+	decoded, err := s.decode(ctx, payload.Value, value, headers)
 	switch {
 	case err != nil:
 		return false, err

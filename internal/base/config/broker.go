@@ -42,6 +42,7 @@ var coreDefs = []Def{
 	{Name: "num.network.threads", Type: Int, Default: new("3"), Check: atLeast(1), Scope: ClusterWide, Support: jvmTuning, Doc: "Number of network threads in Kafka."},
 	{Name: "process.roles", Type: List, Default: new("broker,controller"), Check: oneOf("broker", "controller"), Doc: "Roles of this node: broker, controller, or both. Stele's default is both."},
 	{Name: "queued.max.request.bytes", Type: Long, Default: new("-1"), Check: atMost(1 << 40), Scope: ClusterWide, Doc: "Size of the memory budgets for receiving, decoding and handling requests and for sending responses; -1 means 64 MiB, or a sixteenth of the process's memory limit if that is less. A dynamic value does not apply to controller listeners."},
+	{Name: "schema.registry.listen", Type: String, Default: new(""), Doc: "Stele only: address at which a broker serves the schema registry, usually :8081. Empty turns the registry off, except on a development node. http.security.protocol=SSL applies to this address too."},
 	{Name: "queued.max.requests", Type: Int, Default: new("500"), Check: atLeast(1), Support: jvmTuning, Doc: "Request queue size at which Kafka stops reading from connections."},
 	{Name: "request.timeout.ms", Type: Int, Default: new("30000"), Check: atLeast(1), Doc: "Timeout for requests that this node sends."},
 	{Name: "unclean.leader.election.enable", Type: Boolean, Default: new("false"), Scope: ClusterWide, Doc: "Default of the topic setting unclean.leader.election.enable."},

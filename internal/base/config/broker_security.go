@@ -34,7 +34,7 @@ const convertStore = "convert a store of another type with `keytool -importkeyst
 var authenticationDefs = []Def{
 	{Name: "connection.authentication.timeout.ms", Type: Int, Default: new("30000"), Check: atLeast(1), Doc: "Stele only: time for a new connection to complete the TLS handshake and SASL authentication."},
 	{Name: "connection.failed.authentication.delay.ms", Type: Int, Default: new("100"), Check: atLeast(0), Doc: "Delay before the response to a failed SASL authentication."},
-	{Name: "http.security.protocol", Type: String, Default: new("PLAINTEXT"), Check: oneOf("PLAINTEXT", "SSL"), Doc: "Stele only: SSL serves http.listen over TLS, with the ssl.* settings and their overrides under the prefix listener.name.http."},
+	{Name: "http.security.protocol", Type: String, Default: new("PLAINTEXT"), Check: oneOf("PLAINTEXT", "SSL"), Doc: "Stele only: SSL serves http.listen and schema.registry.listen over TLS, with the ssl.* settings and their overrides under the prefix listener.name.http."},
 	{Name: "java.security.auth.login.config", Type: String, Doc: "Stele only: JAAS file, used where sasl.jaas.config is not set. Defaults to the system property of that name in KAFKA_OPTS."},
 	{Name: "java.security.krb5.conf", Type: String, Default: new("/etc/krb5.conf"), Doc: "Stele only: Kerberos configuration file. Defaults to the system property of that name in KAFKA_OPTS."},
 	{Name: "principal.builder.class", Type: Class, Default: new("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"), Scope: PerBroker, Support: javaPlugin, Doc: "Class that builds principals. Only the default is supported."},

@@ -88,7 +88,7 @@ func TestEveryKafkaSettingIsKnown(t *testing.T) {
 				"remote.log.storage.s3.role.arn", "remote.log.storage.s3.role.external.id",
 				"remote.log.storage.azure.account", "remote.log.storage.azure.endpoint", "remote.log.storage.gcs.endpoint",
 				"remote.log.storage.snapshot.credentials.enable",
-				"http.listen", "cluster.id", "metrics.max.lag.series", "metrics.max.topics",
+				"http.listen", "schema.registry.listen", "cluster.id", "metrics.max.lag.series", "metrics.max.topics",
 				"client.telemetry.otlp.url", "client.telemetry.otlp.headers", "client.telemetry.max.bytes.per.second",
 				"ledger.topic.enable", "producer.id.max.count", "broker.unresponsive.timeout.ms",
 				"console.enable", "console.hosts", "console.listener.name", "console.remote.anonymous.enable",

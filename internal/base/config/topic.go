@@ -101,6 +101,9 @@ var topicDefs = []Def{
 	{Name: "retention.reader.wait.ms", Type: Long, Default: new("-1"), Check: atLeast(-1), OnlyIfSet: true,
 		Doc: "Stele only: how much longer than retention.ms a record is kept while a declared application has not read it. " +
 			"-1 stands for the value of retention.ms, and with 0 retention never waits."},
+	{Name: "schema.id.validation", Type: List, Default: new(""), Check: oneOf("key", "value"), OnlyIfSet: true,
+		Doc: "Stele only: the parts of each record that must be null or have the ID of a schema of the subject TOPIC-key or " +
+			"TOPIC-value. Other records are rejected with INVALID_RECORD."},
 	{Name: "segment.bytes", Type: Int, Default: new("1073741824"), Check: atLeast(1048576), Alternates: synonym("log.segment.bytes"),
 		Doc: "Size at which a segment is rolled."},
 	{Name: "segment.index.bytes", Type: Int, Default: new("10485760"), Check: atLeast(4), Alternates: synonym("log.index.size.max.bytes"),

@@ -36,6 +36,10 @@ func IsToolTopicPrefix(prefix string) bool {
 // IsToolTransactionalID reports whether a transactional ID, or every ID with this prefix, is that of a command of Stele.
 func IsToolTransactionalID(id string) bool { return strings.HasPrefix(id, SkipIDPrefix) }
 
+// SchemasTopic is where the schema registry keeps its schemas, as Confluent's registry and Karapace do. It is backed up and
+// mirrored like a topic of an application.
+const SchemasTopic = "_schemas"
+
 // LinkUser is the user with which a standby's link reads its source. `stele mirror` creates that user, and keeps its password only
 // in the link. Each cluster of a pair has its own.
 const LinkUser = "stele-link"

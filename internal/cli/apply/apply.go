@@ -44,16 +44,18 @@ type applyCommand struct {
 	keepsPasswords bool
 
 	file           *desired.File
+	schemas        apply.Schemas     // that the file names
 	site           provision.Site    // from beside the file
 	givenPasswords map[string]string // by user, from passwordFile and passwordEnv
 	revoked        map[string]bool   // the deleted users whose stored password must be replaced, as of the last plan
+	registryURLs   []string          // of the built-in schema registry, for the client files; empty if it is off
 	// previewed has the deletions that the user was asked about. It is nil unless there was a preview.
 	previewed map[string]bool
 	made      []desired.Change // by all attempts
 	warnings  []string         // of the attempt that has succeeded
 }
 
-const applyHelp = `Make the cluster match a YAML file of topics, applications, people, users, ACLs, quotas and settings:
+const applyHelp = `Make the cluster match a YAML file of topics, applications, people, users, ACLs, quotas, schemas and settings:
 
   topics:
     orders: {partitions: 6, settings: {retention.ms: 604800000}}
@@ -136,6 +138,10 @@ func (c *applyCommand) load(getenv func(string) string) error {
 		return command.AsUsage(err)
 	}
 	c.file, err = desired.Parse(text)
+	if err != nil {
+		return err
+	}
+	c.schemas, err = apply.ReadSchemas(c.file.Subjects, filepath.Dir(c.path))
 	if err != nil {
 		return err
 	}
@@ -260,9 +266,13 @@ func (c *applyCommand) plan(ctx context.Context, client *kgo.Client) (plan desir
 		return plan, users, err
 	}
 	c.checkIssuedLogins(&users, issued, cluster)
+	schemaChanges, schemaProblems, err := c.schemas.Plan(ctx, client, c.file.Subjects)
+	if err != nil {
+		return plan, users, err
+	}
 	plan = desired.Compare(c.file, cluster, desired.Options{
 		Prune: c.prune, DeleteRecords: c.deleteRecords, ChangedPasswords: users.changed, UnneededUsers: users.unneeded,
-		KeepPasswords: c.keepsPasswords, OnlyCheck: c.check,
+		KeepPasswords: c.keepsPasswords, OnlyCheck: c.check, SchemaChanges: schemaChanges,
 	})
 	if err := c.checkRevokedPasswords(ctx, client, &plan); err != nil {
 		return plan, users, err
@@ -274,7 +284,7 @@ func (c *applyCommand) plan(ctx context.Context, client *kgo.Client) (plan desir
 	if len(plan.Changes) == 0 && !c.check {
 		plan.Warnings = append(plan.Warnings, c.checkSharedName(ctx, cluster)...)
 	}
-	plan.Problems = append(plan.Problems, users.problems...)
+	plan.Problems = slices.Concat(plan.Problems, users.problems, schemaProblems)
 	plan.Warnings = append(plan.Warnings, users.warnings...)
 	if c.ScramMechanism() != "" {
 		rotations, _, _ := access.ListRotations(ctx, client) // Apache Kafka and release 0.1.0 have none
@@ -323,6 +333,9 @@ func (c *applyCommand) attempt(ctx context.Context, client *kgo.Client) error {
 			return err
 		}
 	}
+	if err := c.findRegistry(ctx, client); err != nil {
+		return err
+	}
 	directories, err := c.writeClientFiles(users)
 	if err != nil {
 		return final(err)
@@ -333,7 +346,7 @@ func (c *applyCommand) attempt(ctx context.Context, client *kgo.Client) error {
 
 func (c *applyCommand) newExecutor(client *kgo.Client, plan desired.Plan) *apply.Executor {
 	return &apply.Executor{
-		Client: client, Changes: plan.Changes, Password: c.passwordToSet, Mechanisms: c.ScramMechanisms(),
+		Client: client, Changes: plan.Changes, Password: c.passwordToSet, Mechanisms: c.ScramMechanisms(), Schemas: c.schemas,
 		DeleteTopics: func(ctx context.Context, topics []string) error {
 			// The report lists the deleted topics, so only the notes on undeleting them are wanted.
 			notesOnly := &command.Env{Out: io.Discard, Err: c.Err}

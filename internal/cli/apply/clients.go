@@ -8,24 +8,29 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/desired"
+	"github.com/stelelog/stele/internal/admin/registry"
 	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/cli/properties"
 	"github.com/stelelog/stele/internal/cli/provision"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 // The files that stele apply writes for each user.
 const (
 	javaClientFile       = "java.properties"
 	librdkafkaClientFile = "librdkafka.properties"
+	registryClientFile   = "schema-registry.properties" // only if the registry is on; librdkafka would reject its settings
 	clientCAFile         = "ca.pem"
 	connectWorkerFile    = "connect-distributed.properties" // only for Kafka Connect
 )
@@ -45,6 +50,14 @@ func (c *applyCommand) checkClientsDir() error {
 		return fmt.Errorf("cannot write client files: %w; name another directory with --clients, or none with --clients ''", err)
 	}
 	return os.Remove(probe)
+}
+
+// findRegistry sets registryURLs, if client files will be written.
+func (c *applyCommand) findRegistry(ctx context.Context, client *kgo.Client) (err error) {
+	if c.clientsDir != "" && len(c.file.Users) > 0 {
+		c.registryURLs, err = registry.URLs(ctx, client)
+	}
+	return admin.WrapError("find the schema registry", err)
 }
 
 // writeClientFiles writes the files of the users who can log in, and returns their directories.
@@ -79,17 +92,35 @@ func (c *applyCommand) writeClientFiles(users logins) (directories []string, err
 }
 
 // clientListener is the listener to which client files lead.
-type clientListener struct{ command.Listener }
+type clientListener struct {
+	command.Listener
+	registryURLs []string
+}
 
 // listenerOfClients returns the listener that the command itself uses. If the cluster has a name that it shares with a standby,
 // that name replaces the command's address.
 func (c *applyCommand) listenerOfClients(clusterID string) (clientListener, error) {
 	listener, err := c.OwnListener()
 	listener.Authorities = c.currentAuthorities(listener.Authorities)
+	urls := c.registryURLs
 	if c.site.Includes(clusterID) && c.site.SharedName != "" {
 		listener.Bootstrap = c.site.SharedName
+		urls = withHostOf(c.site.SharedName, urls)
 	}
-	return clientListener{listener}, err
+	return clientListener{listener, urls}, err
+}
+
+// withHostOf returns the distinct URLs that result from giving each the host of an address.
+func withHostOf(address string, urls []string) (changed []string) {
+	host, _, _ := net.SplitHostPort(address) // checked by stele init
+	for _, text := range urls {
+		u, _ := url.Parse(text) // from registry.URLs
+		u.Host = net.JoinHostPort(host, u.Port())
+		if !slices.Contains(changed, u.String()) {
+			changed = append(changed, u.String())
+		}
+	}
+	return changed
 }
 
 // checkSharedName returns a warning unless the address in the client files leads to the cluster.
@@ -150,6 +181,11 @@ func (l clientListener) clientFiles(user desired.User, password, dir string) map
 		files[librdkafkaClientFile] += name + "=" + librdkafka[name] + "\n" // this format has no escapes
 	}
 	files[librdkafkaClientFile] += quickReconnectSetting
+	if len(l.registryURLs) > 0 {
+		forJava, forOthers := l.registrySettings(user.Name, password, dir)
+		files[javaClientFile] += "\n# The schema registry, for Confluent's serializers.\n" + forJava
+		files[registryClientFile] = header + forOthers
+	}
 	application := user.Application
 	if len(application.Writes)+len(application.Owns) > 0 {
 		files[javaClientFile] += command.SafeProducerSettings
@@ -167,6 +203,23 @@ func (l clientListener) clientFiles(user desired.User, password, dir string) map
 		files[connectWorkerFile] = connectWorkerSettings(application.Name, java)
 	}
 	return files
+}
+
+// registrySettings returns the lines for Confluent's Java serializers, and those for its clients in other languages.
+func (l clientListener) registrySettings(user, password, dir string) (forJava, forOthers string) {
+	urls := strings.Join(l.registryURLs, ",")
+	java := map[string]string{command.RegistryURL: urls}
+	forOthers = "url=" + urls + "\n"
+	if l.Mechanism != "" {
+		java[command.RegistryCredentials] = command.InheritedCredentials
+		forOthers += "basic.auth.user.info=" + user + ":" + password + "\n"
+	}
+	if l.Authorities != "" && strings.HasPrefix(urls, "https:") {
+		java[command.RegistryPrefix+"ssl.truststore.type"] = "PEM"
+		java[command.RegistryPrefix+"ssl.truststore.certificates"] = l.Authorities
+		forOthers += "ssl.ca.location=" + filepath.Join(dir, clientCAFile) + "\n"
+	}
+	return properties.Format(java), forOthers
 }
 
 const header = "# Written by stele apply, which replaces this file on each run. Keep it secret.\n"

@@ -130,6 +130,9 @@ func (c *rotateCommand) rotateAll(ctx context.Context, client *kgo.Client, users
 	if err != nil {
 		return err
 	}
+	if err := c.findRegistry(ctx, client); err != nil {
+		return err
+	}
 	var names []string
 	for _, user := range users {
 		_, hasOld := rotations[user.Name]

@@ -26,6 +26,8 @@ func isWrittenByApply(name, value string) bool {
 const (
 	RegistryPrefix = "schema.registry."
 	RegistryURL    = RegistryPrefix + "url"
+	// RegistryCredentials with the value InheritedCredentials makes a serializer log in with the password of its Kafka client.
+	RegistryCredentials, InheritedCredentials = "basic.auth.credentials.source", "SASL_INHERIT"
 )
 
 // isRegistryProperty reports whether a client property is one that configures the client of a schema registry.
@@ -33,8 +35,8 @@ func isRegistryProperty(name, value string) bool {
 	switch strings.TrimPrefix(name, RegistryPrefix) {
 	case "basic.auth.user.info", "bearer.auth.token":
 		return true
-	case "basic.auth.credentials.source":
-		return value == "USER_INFO" || value == "URL"
+	case RegistryCredentials:
+		return value == "USER_INFO" || value == "URL" || value == InheritedCredentials
 	case "bearer.auth.credentials.source":
 		return value == "STATIC_TOKEN"
 	}

@@ -3,6 +3,7 @@ package devcluster
 import (
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -58,6 +59,7 @@ cluster.id=dev
 listeners=%s://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d
 controller.quorum.voters=%s
 http.listen=127.0.0.1:%d
+schema.registry.listen=%s
 log.dirs=%s
 default.replication.factor=%d
 offsets.topic.replication.factor=%d
@@ -67,7 +69,7 @@ transaction.state.log.min.isr=%d
 share.coordinator.state.topic.min.isr=%d
 min.insync.replicas=%d
 group.initial.rebalance.delay.ms=0
-`, n.id, n.id, listener, n.port, n.port+1, strings.Join(voters, ","), n.port+httpPortOffset,
+`, n.id, n.id, listener, n.port, n.port+1, strings.Join(voters, ","), n.port+httpPortOffset, registryAddress(n.port),
 			filepath.Join(c.o.DataDir, fmt.Sprintf("node-%d", n.id)),
 			copies, copies, copies, copies, max(1, copies-1), max(1, copies-1), max(1, copies-1))
 		have, err := os.ReadFile(n.settings())
@@ -85,4 +87,16 @@ group.initial.rebalance.delay.ms=0
 		}
 	}
 	return nil
+}
+
+// registryAddress returns the schema.registry.listen of a new node. Many programs use port 8081, so the node takes any free port if its
+// own is in use, and logs that port.
+func registryAddress(clientPort int) string {
+	address := provision.RegistryAddress(provision.Address{Host: "127.0.0.1", Port: clientPort}).String()
+	probe, err := net.Listen("tcp", address)
+	if err != nil {
+		return "127.0.0.1:0"
+	}
+	_ = probe.Close() // nothing was written
+	return address
 }

@@ -129,7 +129,7 @@ func readNode(nodeDir string) (Node, error) {
 			n.voterHost, _, _ = net.SplitHostPort(address) // the node reports a malformed address
 		}
 	}
-	n.hasNoBrokersListener = true
+	n.hasNoBrokersListener, n.hasNoRegistry = true, values[registrySetting] == ""
 	for _, l := range listeners {
 		switch l.Name {
 		case brokersListener:

@@ -11,13 +11,14 @@ import (
 	"strings"
 )
 
-// A node's other ports follow from its client port: 9092 gives 9093, 9094, 9095 and 9644.
+// A node's other ports follow from its client port: 9092 gives 9093, 9094, 9095, 9644 and 8081.
 const (
 	defaultPort          = 9092
 	controllerPortOffset = 1
 	publicPortOffset     = 2
 	brokersPortOffset    = 3
 	httpPortOffset       = 552
+	registryPortOffset   = -1011
 )
 
 // redundancy is the number of voters and of replicas in a cluster of several nodes. It tolerates the loss of one node.
@@ -82,6 +83,8 @@ type Node struct {
 
 	// hasNoBrokersListener is set in a directory of release 0.1.0, whose nodes log in with a password on the client listener.
 	hasNoBrokersListener bool
+	// hasNoRegistry is set if the schema registry is off, as it is in a directory of release 0.1.0.
+	hasNoRegistry bool
 	// brokersHost and voterHost are the hosts at which the other nodes reach this one. They are empty before its settings exist.
 	brokersHost, voterHost string
 	// sharedHost is the host of Site.SharedName, or empty.
@@ -121,10 +124,22 @@ func (n Node) addresses() []Address {
 	if !n.hasNoBrokersListener {
 		all = append(all, n.BrokersAddress())
 	}
+	if !n.hasNoRegistry {
+		all = append(all, RegistryAddress(n.Address))
+	}
 	if n.HasPublicName() {
 		all = append(all, n.Address.plus(publicPortOffset), n.Public)
 	}
 	return slices.Compact(all) // the public name may be the node's own host
+}
+
+// RegistryAddress returns the address of the schema registry that belongs to a client listener.
+func RegistryAddress(client Address) Address {
+	const firstUnprivilegedPort, nextFreeOffset = 1024, brokersPortOffset + 1
+	if client.Port+registryPortOffset < firstUnprivilegedPort {
+		return client.plus(nextFreeOffset)
+	}
+	return client.plus(registryPortOffset)
 }
 
 // bound returns the address of the node's client listener on its machine. A machine may not own the address by which others reach
@@ -164,6 +179,9 @@ func (n Node) ownSettings() map[string]string {
 	settings := map[string]string{
 		"node.id": strconv.Itoa(n.ID), "process.roles": roles, "listeners": listeners, "advertised.listeners": advertised,
 		"http.listen": bound.plus(httpPortOffset).String(),
+	}
+	if !n.hasNoRegistry {
+		settings[registrySetting] = RegistryAddress(bound).String()
 	}
 	if n.Rack != "" {
 		settings["broker.rack"] = n.Rack
@@ -208,6 +226,7 @@ func (p Placement) extend(existing []Node) ([]Node, error) {
 		if len(nodes) > 0 {
 			n.ID = nodes[len(nodes)-1].ID + 1
 			n.hasNoBrokersListener, n.sharedHost = nodes[0].hasNoBrokersListener, nodes[0].sharedHost
+			n.hasNoRegistry = nodes[0].hasNoRegistry
 		}
 		if len(p.Racks) > 0 {
 			n.Rack = strings.TrimSpace(p.Racks[i])
@@ -260,7 +279,7 @@ func unusedAddress(taken Address, n Node, nodes []Node) Address {
 	for _, other := range nodes {
 		used = append(used, other.addresses()...)
 	}
-	given, offsets := n.Address, []int{0, controllerPortOffset, publicPortOffset, brokersPortOffset, httpPortOffset}
+	given, offsets := n.Address, []int{0, controllerPortOffset, publicPortOffset, brokersPortOffset, httpPortOffset, registryPortOffset}
 	if taken == n.Public {
 		given, offsets = n.Public, []int{0}
 	}

@@ -97,6 +97,9 @@ func Create(dir string, o Options, now time.Time) (Result, error) {
 		return Result{}, OptionError{err}
 	}
 	chooseVoters(nodes)
+	for i := range nodes {
+		nodes[i].hasNoRegistry = slices.Contains(o.Set, registrySetting+"=")
+	}
 	clusterID := kafka.NewUUID(rand.Reader).String()
 	var primary *directory
 	if o.StandbyOf != "" {

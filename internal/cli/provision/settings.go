@@ -41,6 +41,8 @@ const (
 	LoginUser = "CN=" + loginName
 
 	scramIterations = 4096
+
+	registrySetting = "schema.registry.listen"
 )
 
 // clusterSettings begins each node's file. withSettings fills in the empty values.
@@ -61,6 +63,9 @@ advertised.listeners=
 # The console, the metrics and the health checks, over HTTPS.
 http.listen=
 http.security.protocol=SSL
+
+# The schema registry, also over HTTPS. An empty value turns it off.
+schema.registry.listen=
 
 # How many nodes store each record, and how many must have synced it to disk before a write succeeds.
 default.replication.factor=

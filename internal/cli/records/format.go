@@ -99,7 +99,7 @@ type partDecoder struct {
 
 // text returns the key or value of r as JSON if its schema decodes it, and otherwise unchanged.
 func (p *partDecoder) text(ctx context.Context, r *kgo.Record, part payload.Part, data []byte) []byte {
-	decoded, err := p.decoder.JSON(ctx, part, data)
+	decoded, err := p.decoder.JSON(ctx, part, data, part.SchemaHeaderOf(r))
 	if err == nil {
 		return decoded.JSON
 	}

@@ -5,16 +5,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/clientconfig"
 	"github.com/stelelog/stele/internal/admin/payload"
+	"github.com/stelelog/stele/internal/admin/registry"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/cli/command"
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 // NewRegistry returns a client of the registry in the client properties, or nil if they name none. A non-empty override
@@ -46,11 +50,34 @@ func NewRegistry(properties map[string]string, override string) (*payload.Regist
 		}
 		options.DialTLS = secured.Dial
 	}
-	registry, err := payload.NewRegistry(options)
+	client, err := payload.NewRegistry(options)
 	if err != nil {
 		return nil, command.Usagef("schema registry: %w", err)
 	}
-	return registry, nil
+	return client, nil
+}
+
+// OtherRegistry is NewRegistry, but returns nil if the properties are those that `stele apply` writes for the built-in registry. A
+// command reaches that one over its Kafka connection, which needs no further open port.
+func OtherRegistry(settings *command.ClientSettings, override string) (*payload.Registry, error) {
+	if override == "" && settings.Properties[command.RegistryCredentials] == command.InheritedCredentials {
+		return nil, nil
+	}
+	return NewRegistry(settings.Properties, override)
+}
+
+// builtInRegistry returns a client of the cluster's own registry. It connects only once a record names a schema.
+func builtInRegistry(ctx context.Context, settings *command.ClientSettings) (*payload.Registry, error) {
+	connect := sync.OnceValues(func() (*kgo.Client, error) {
+		// A failure of this client must not end the command.
+		quiet := &command.Env{Err: io.Discard, Settings: settings, Abort: func(error) {}}
+		client, _, err := quiet.Connect(command.GivenBootstrap{})
+		if err == nil {
+			context.AfterFunc(ctx, client.Close)
+		}
+		return client, err
+	})
+	return payload.NewRegistry(payload.RegistryOptions{BuiltIn: registry.Transport(connect)})
 }
 
 // SchemaFlags are the flags that say where the schemas of keys and values are.
@@ -72,7 +99,7 @@ type schemaChoice struct {
 // AddSchemaFlags adds the schema flags to a command that reads records.
 func AddSchemaFlags(cmd *cobra.Command) *SchemaFlags {
 	f := newSchemaFlags(cmd, "decode %ss with this .avsc, .proto or .json file instead of the registry")
-	cmd.Flags().BoolVar(&f.raw, "raw", false, "do not decode keys and values, even if the profile has a registry")
+	cmd.Flags().BoolVar(&f.raw, "raw", false, "do not decode keys and values, even if a registry has their schemas")
 	return f
 }
 
@@ -80,7 +107,7 @@ func AddSchemaFlags(cmd *cobra.Command) *SchemaFlags {
 func newSchemaFlags(cmd *cobra.Command, usage string) *SchemaFlags {
 	f := &SchemaFlags{choices: []*schemaChoice{{part: payload.Key}, {part: payload.Value}}}
 	flags := cmd.Flags()
-	flags.StringVar(&f.registry, "schema-registry", "", "URL of the schema registry (default: that of the profile)")
+	flags.StringVar(&f.registry, "schema-registry", "", "URL of a schema registry (default: that of the profile, or the cluster's own)")
 	for _, c := range f.choices {
 		part := string(c.part)
 		flags.StringVar(&c.schema, part+"-schema", "", fmt.Sprintf(usage, part))
@@ -103,7 +130,10 @@ func NewDecoder(e *command.Env, cmd *cobra.Command, f *SchemaFlags) (*payload.De
 	if err != nil {
 		return nil, err
 	}
-	decoder.Registry, err = NewRegistry(settings.Properties, f.registry)
+	decoder.Registry, err = OtherRegistry(settings, f.registry)
+	if err == nil && decoder.Registry == nil {
+		decoder.Registry, err = builtInRegistry(cmd.Context(), settings)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -117,6 +147,10 @@ func NewDecoder(e *command.Env, cmd *cobra.Command, f *SchemaFlags) (*payload.De
 		decoder.Schemas[c.part], err = f.load(cmd.Context(), c, decoder.Registry)
 		if errors.Is(err, payload.ErrWhichMessage) {
 			return nil, command.Usagef("--%s-message: %w", c.part, err)
+		}
+		if errors.Is(err, payload.ErrNoRegistry) {
+			return nil, command.Usagef("--%s-schema %s needs a registry, but %w, or add --schema-registry URL", c.part, c.schema,
+				payload.ErrNoRegistry)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("--%s-schema: %w", c.part, err)
@@ -142,9 +176,6 @@ func (f *SchemaFlags) load(ctx context.Context, c *schemaChoice, registry *paylo
 	case f.topic == "":
 		return nil, command.Usagef("expected a file; with a registry, omit this flag, " +
 			"since each record names its schema")
-	case registry == nil:
-		return nil, command.Usagef("%s needs a registry; add --schema-registry URL, or %s to the profile", c.schema,
-			command.RegistryURL)
 	case byID:
 		id, err := strconv.ParseInt(idText, 10, 32)
 		if err != nil || id < 1 {

@@ -24,6 +24,7 @@ min.insync.replicas=2. --data-dir holds the data, the logs and each node's edita
 settings, node-N.properties.
 
 The client ports are 9092, 9102 and 9112; the metrics ports are 9644, 9654 and 9664.
+The schema registry is on 8081, 8091 and 8101, if those are free.
 With --secure, every Kafka listener uses TLS, SCRAM and ACLs, and --data-dir also holds
 a generated CA and client files for Stele, Java and kcat.
 

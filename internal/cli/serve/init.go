@@ -39,7 +39,8 @@ With --standby-of, the new cluster has the same CA as that one, and both get cer
 --shared-name. Applications then move between the sites with unchanged client files.
 
 A node uses port 9092 for clients, 9093 for the controller, 9094 for a public name, 9095 for
-replication, and 9644 for the console. HOST:PORT moves all five by the same amount.`,
+replication, 9644 for the console, and 8081 for the schema registry. HOST:PORT moves all six by the
+same amount. --set schema.registry.listen= turns the registry off.`,
 		Example: `  stele init --nodes node1,node2,node3 --dir production
   stele init --nodes 10.0.1.5,10.0.2.5,10.0.3.5 --racks a,b,c --backup-url s3://my-bucket/stele
   stele init --nodes 10.0.0.1 --public-names kafka.example.com --ca-cert ca.pem --ca-key ca.key

@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/node/datadir"
 	"github.com/stelelog/stele/internal/node/s3store"
+	"github.com/stelelog/stele/internal/node/schemaregistry"
 	"github.com/stelelog/stele/internal/node/webconsole"
 	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/internal/telemetry/metrics"
@@ -49,6 +50,7 @@ func NewCommand(e *command.Env) *cobra.Command {
 		Short: "Run a node: broker, controller, or both",
 		Long: `Run a node. By default it is both broker and controller, listens on 127.0.0.1:9092 (clients)
 and 127.0.0.1:9093 (controller), and stores data in ./stele-data, which it formats on first start.
+Without --config and --set, it also serves a schema registry on 127.0.0.1:8081.
 In a terminal, such a development node prints a welcome, and logs only warnings and errors.
 --log-level info shows its whole log.
 
@@ -125,7 +127,14 @@ func serve(ctx context.Context, e *command.Env, o serveOptions) error {
 	options := node.Options{
 		LogLevel: level, MemoryLimit: memory.Limit(), CollectGarbage: true, Profiles: profiles.Handler(),
 		Console: webconsole.New, Stores: backupcmd.Stores, Format: format.options, MemoryShortages: shortages,
-		AWSIdentity: s3store.AWSIdentity, Release: e.Release,
+		AWSIdentity: s3store.AWSIdentity, Release: e.Release, Registry: schemaregistry.New,
+	}
+	if o.IsDevelopment() {
+		options.DefaultRegistryAddress = "127.0.0.1:8081"
+		// A container's ports are reached from outside its own loopback interface.
+		if o.Sources().Container {
+			options.DefaultRegistryAddress = ":8081"
+		}
 	}
 	options.OnReady = func(n *node.Node) {
 		background.Go(func() {

@@ -16,9 +16,10 @@ import (
 
 const welcome = `Stele is running as a single node for development.
 
-  Kafka clients  %[1]s
-  Web console    %[2]s
-  Data           %[3]s
+  Kafka clients    %[1]s
+  Web console      %[2]s
+  Schema registry  %[6]s
+  Data             %[3]s
 
 In a second terminal, write a record and read it back:
 
@@ -45,5 +46,5 @@ func printWelcome(w io.Writer, c *config.Broker, n *node.Node) {
 		commandLine += " -b " + humanize.ShellQuote(address)
 	}
 	console := cmp.Or(n.ConsoleURL(), "none")
-	fmt.Fprintf(w, welcome, address, console, strings.Join(c.LogDirs(), ", "), commandLine, rules.DocsURL)
+	fmt.Fprintf(w, welcome, address, console, strings.Join(c.LogDirs(), ", "), commandLine, rules.DocsURL, cmp.Or(n.RegistryURL(), "none"))
 }

@@ -24,6 +24,7 @@ const (
 	small        = 4 << 10 // numbers, and at most a topic's name
 	large        = 1 << 20 // lists, or names that clients choose freely
 	mirrorLink   = 2 << 20 // client properties of up to 512 KiB, which JSON makes longer
+	schemas      = 2 << 20 // up to 1 MiB in base64
 	incidents    = 16 << 20
 	mirrorReport = 16 << 20
 	mirrorPoint  = 64 << 20 // the positions of all partitions, and the offsets of all groups
@@ -162,6 +163,23 @@ var (
 	TestNotification = declare[extension.NotificationTest, []extension.NotificationResult](Spec{
 		Name: "TestNotification", To: Broker, Changes: true, OnCluster: alterConfigs, MaxBytes: small,
 		Doc: "Sends a test message to receivers of notifications.",
+	})
+	SchemaRegistry = declare[extension.RegistryRequest, extension.RegistryResponse](Spec{
+		Name: "SchemaRegistry", To: Broker, Changes: true, MaxBytes: schemas,
+		Doc:         "Serves a request of the schema registry's HTTP API.",
+		OnResources: "The same as over HTTP: a subject needs a permission on its topic.",
+	})
+	ReadSchemaLog = declare[extension.SchemaLogPosition, extension.SchemaLogPage](Spec{
+		Name: "ReadSchemaLog", To: Broker, OnCluster: clusterAction, MaxBytes: small,
+		Doc: "Returns committed records of `_schemas`, after the broker has confirmed that it leads that topic.",
+	})
+	AppendSchemaLog = declare[extension.SchemaLogAppend, bool](Spec{
+		Name: "AppendSchemaLog", To: Broker, Changes: true, OnCluster: clusterAction, MaxBytes: schemas,
+		Doc: "Commits records to `_schemas`. Returns false, and appends nothing, unless the log ends at the given position.",
+	})
+	OtherRegistries = declare[None, int](Spec{
+		Name: "OtherRegistries", To: Broker, OnCluster: clusterAction, MaxBytes: small,
+		Doc: "Returns the number of members of the group `schema-registry`, which the broker must coordinate.",
 	})
 	CreatePoint = declare[extension.CreatePoint, extension.CreatedPoint](Spec{
 		Name: "CreatePoint", To: Broker, Changes: true, OnCluster: alter, MaxBytes: small,

@@ -463,6 +463,14 @@ func (p *Partition) AppendCoordinator(
 	return info.BaseOffset, info.LastOffset, nil
 }
 
+// AppendAt is like AppendCoordinator for a batch that the broker writes on behalf of a client. So it is validated like a client's
+// batch, and is rejected while a handover stops the topic's writes.
+func (p *Partition) AppendAt(records []byte, leaderEpoch int32, expectedEnd int64) (last int64, err error) {
+	o := log.AppendOptions{Origin: log.OriginClient, CheckEndOffset: true, ExpectedEndOffset: expectedEnd}
+	info, _, err := p.append(records, acksAll, leaderEpoch, o)
+	return info.LastOffset, err
+}
+
 // CoordinatorAppend holds the options for a coordinator's transactional batch; see log.AppendOptions.
 type CoordinatorAppend struct {
 	Guard TxnGuard

@@ -24,6 +24,7 @@ import (
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/mirrorlink"
 	"github.com/stelelog/stele/internal/server/restorepoint"
+	"github.com/stelelog/stele/internal/server/schemalog"
 	"github.com/stelelog/stele/internal/server/sharepartition"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -59,6 +60,11 @@ type Node struct {
 	ShareChannel     *interbroker.ShareChannel
 
 	ClientMetrics *clientmetrics.Receiver // nil without client telemetry
+
+	SchemaLog *schemalog.Log
+	Registry  SchemaRegistry // nil if the program does not link it
+	// RegistryAddress is nil if the registry is off. Registry then only checks records.
+	RegistryAddress *extension.RegistryAddress
 
 	CheckSecurity SecurityCheck
 	Status        func(*extension.NodeStatus) // adds the controller, the listeners and the limits; optional

@@ -34,8 +34,8 @@ type produceSlot struct {
 }
 
 // handleProduce appends the request's batches in order and returns a response that completes when acks is satisfied. It
-// blocks only to verify a transaction's first batch in a partition with the coordinator, so that later requests cannot
-// overtake that batch.
+// blocks only to verify a transaction's first batch in a partition with the coordinator, or to look up an unknown schema ID,
+// so that later requests cannot overtake that batch.
 //
 // Versions: v3 record batch v2; v7 zstd; v8 per-record errors; v10 leader hints (KIP-951); v12 KIP-890; v13 topic ids.
 func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
@@ -216,7 +216,7 @@ func (a *brokerAPI) admitPartition(
 	case internalTopics[topic]:
 		return checkInternalProduce(r)
 	}
-	return nil
+	return a.checkSchemaIDs(r, topic, batch)
 }
 
 func (a *brokerAPI) produceResponse(

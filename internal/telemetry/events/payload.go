@@ -327,6 +327,8 @@ type AdminInfo struct {
 	UntilMs     *int64 `detail:"untilMs,omit"`          // RetentionPaused and DiscardedPurged, in Unix ms
 	Findings    string `detail:"findings,omit"`         // FindingsAcknowledged: all that are acknowledged now
 
+	Subject string `detail:"subject,omit"` // SchemasChanged: empty for a setting of the whole registry
+
 	// PartitionSalvaged: the offsets that were given up, such as "0 to 99".
 	LostOffsets []string `detail:"lostOffsets,omit"`
 

@@ -113,6 +113,7 @@ const (
 	VoterAdded               Reason = "voter-added"
 	VoterRemoved             Reason = "voter-removed"
 	NodeUnregistered         Reason = "node-unregistered"
+	SchemasChanged           Reason = "schemas-changed"
 	SettingChanged           Reason = "setting-changed"
 )
 
@@ -302,6 +303,7 @@ var descriptions = map[Reason]string{
 	VoterAdded:               "voter added",
 	VoterRemoved:             "voter removed",
 	NodeUnregistered:         "node unregistered",
+	SchemasChanged:           "a subject or a setting of the schema registry changed",
 	SettingChanged:           "setting changed",
 
 	ACLCreated:         "ACL created",

@@ -21,6 +21,7 @@ func TestEveryPrivateCallIsDeniedOrFilteredWithoutACLs(t *testing.T) {
 	// These calls respond with what the client may see.
 	filtered := []*call.Spec{
 		call.NodeStatus.Spec, call.Activity.Spec, call.DeletedTopics.Spec, call.ForecastDeletion.Spec, call.MirrorStatus.Spec,
+		call.SchemaRegistry.Spec,
 	}
 	denials := []error{kerr.ClusterAuthorizationFailed, kerr.TopicAuthorizationFailed, kerr.GroupAuthorizationFailed}
 	for _, spec := range call.All() {

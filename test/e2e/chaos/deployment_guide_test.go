@@ -133,10 +133,10 @@ func (m *machine) openPorts() []string {
 	return strings.Fields(m.exec("", "sh", "-c", `ss -Hltn | awk '{ sub(/.*:/, "", $4); print $4 }' | sort`))
 }
 
-// rejectsStrangers expects a machine to listen only on kafkaPorts, nodesPort and the console's port, and each to serve only a user with the
+// rejectsStrangers expects a machine to listen only on kafkaPorts, nodesPort and the two ports for HTTPS, and each to serve only a user with the
 // right password. The administrator's attempt shows that the others fail for no other reason.
 func (s *site) rejectsStrangers(m *machine, kafkaPorts ...string) {
-	if got, want := m.openPorts(), append(kafkaPorts, nodesPort, "9644"); !slices.Equal(got, want) {
+	if got, want := m.openPorts(), slices.Concat([]string{"8081"}, kafkaPorts, []string{nodesPort, "9644"}); !slices.Equal(got, want) {
 		s.t.Errorf("%s listens on %v, want %v", m.hostname, got, want)
 	}
 	password := strings.TrimSpace(string(s.read("admin.password")))

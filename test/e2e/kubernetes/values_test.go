@@ -40,7 +40,7 @@ func TestValuesReachObjectsThatTheAPIServerAccepts(t *testing.T) {
 		{balanced + ",externalAccess.externalTrafficPolicy=Local", "services", "{..externalTrafficPolicy}", "LocalLocal"},
 		{balanced + `,externalAccess.annotations.dns=k\{id\}`, "services", "{..annotations.dns}", "k0k1"},
 		{open, "networkpolicy", `{..ingress[0]..app\.kubernetes\.io/name}`, "stele stele-scaling"},
-		{open, "networkpolicy", "{..ingress[*].ports[*].port} {..ingress[1].from}", `9092 9644 [{"podSelector":{}}]`},
+		{open, "networkpolicy", "{..ingress[*].ports[*].port} {..ingress[1].from}", `9092 8081 9644 [{"podSelector":{}}]`},
 		{"sasl.enabled=true", "networkpolicy", "{..ingress[1].from}", ""},
 		{"networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8", "networkpolicy", "{..ingress[1]..cidr}", "10.0.0.0/8"},
 	} {

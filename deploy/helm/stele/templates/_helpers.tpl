@@ -123,7 +123,7 @@ changes those in the running cluster, so that growing does not restart the only 
 {{- define "stele.settings" -}}
 {{- $v := .Values }}
 {{- $protocol := include "stele.protocol" . }}
-{{- $s := dict "log.flush.interval.messages" 1 }}
+{{- $s := dict "log.flush.interval.messages" 1 "schema.registry.listen" ":8081" }}
 {{- $providers := list }}
 {{- if eq (int $v.replicas) 2 }}
 {{- /* The defaults for internal topics suit one node, and three or more. */}}

@@ -16,7 +16,7 @@ spec:
             matchLabels: {{- include "stele.selector" . | nindent 14 }}
         - podSelector:
             matchLabels: {{- include "stele.jobSelector" . | nindent 14 }}
-    - ports: [{port: 9092}]
+    - ports: [{port: 9092}, {port: 8081}]
       {{- if $v.networkPolicy.clients }}
       from: {{- toYaml $v.networkPolicy.clients | nindent 8 }}
       {{- else if not $v.sasl.enabled }}

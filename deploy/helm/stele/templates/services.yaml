@@ -9,6 +9,7 @@ spec:
   selector: {{- include "stele.selector" . | nindent 4 }}
   ports:
     - {name: client, port: 9092}
+    - {name: registry, port: 8081}
 ---
 # Nodes must resolve each other's names before any of them can be ready.
 apiVersion: v1
@@ -25,6 +26,7 @@ spec:
     - {name: client, port: 9092}
     - {name: controller, port: 9093}
     - {name: http, port: 9644}
+    - {name: registry, port: 8081}
 {{- $external := .Values.externalAccess }}
 {{- range $id := until (ternary 0 (int .Values.replicas) (empty $external.type)) }}
 ---

@@ -115,6 +115,7 @@ spec:
             - {name: client, containerPort: 9092}
             - {name: controller, containerPort: 9093}
             - {name: http, containerPort: 9644}
+            - {name: registry, containerPort: 8081}
           {{- $scheme := include "stele.httpScheme" . | upper }}
           # /livez responds before the logs are opened, so no probe interrupts a recovery, however long it takes.
           livenessProbe:
