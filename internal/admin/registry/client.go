@@ -92,7 +92,7 @@ func URLs(ctx context.Context, client *kgo.Client) (urls []string, err error) {
 		address := first.RegistryAddress // the best guess for a broker that is down
 		if !broker.Fenced {
 			limited, cancel := context.WithTimeout(ctx, admin.QueryTimeout)
-			if own, err := call.SchemaRegistry.Send(limited, client.Broker(int(broker.NodeID)), extension.RegistryRequest{}); err == nil {
+			if own, err := call.SchemaRegistry.Send(limited, client.Broker(int(broker.Broker)), extension.RegistryRequest{}); err == nil {
 				address = own.RegistryAddress
 			}
 			cancel()
