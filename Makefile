@@ -69,11 +69,11 @@ CHECK_SHARED    := test race-ci browser interop-ci
 CHECK_MEANWHILE := e2e-virtual lint
 CHECK_ALONE     := e2e-real applications-ci chaos-ci
 
-PRODUCTION_PARTS := production-routine production-recovery production-cuts
+PRODUCTION_PARTS := production-routine production-recovery production-standby production-cuts
 
 RACE_REST  := $(call shards,race-rest,3)
 REST_PARTS := applications-rest notifications kafka-tests differential-rest interop-rest chaos-rest $(RACE_REST) \
-	operations sim-cluster sim-mirror sim-others model mutants-rest cross $(PRODUCTION_PARTS)
+	operations operation-pairs sim-cluster sim-mirror sim-others model mutants-rest cross $(PRODUCTION_PARTS)
 
 SOAK_RACE        := $(call shards,soak-race,5)
 SOAK_SIM_CLUSTER := $(call shards,soak-sim-cluster,8)
@@ -148,6 +148,9 @@ test: ## the unit, golden and property tests of the broker and the command line;
 operations: ## each operation of package admin with a broker killed or lagging at every request in turn; make test runs a sample
 	SWEEP=all $(TEST) -timeout 25m ./internal/admin/...
 
+operation-pairs: ## every ordered pair of the recovery operations, on a primary with a standby; make test runs one
+	SWEEP=all $(TEST) -timeout 25m -parallel 6 ./internal/cli -run '^TestEachRecoveryOperation'
+
 e2e: e2e-virtual e2e-real ## the consumer package, the guides, clusters of real processes and a few seeds of each simulator; needs Go alone
 
 e2e-virtual:
@@ -213,15 +216,18 @@ applications: ## running applications with a node down, and through restores and
 
 production: $(PRODUCTION_PARTS) ## the guides on the cluster of stele init, with applications, a backup and a standby; needs root
 
-RECOVERY_TESTS := Switchover|Failover|Restore|Undo|Outage|Disks
+RECOVERY_TESTS := Restore|Undo|Outage|Disks
 ON_PRODUCTION  := $(TEST) -tags interop,invariants -timeout 30m -v ./test/e2e/production
 
 production-routine:
 	test/compat/interop/install.sh
-	$(ON_PRODUCTION) -skip '$(RECOVERY_TESTS)|^TestCut'
+	$(ON_PRODUCTION) -skip '$(RECOVERY_TESTS)|^TestStandby|^TestCut'
 production-recovery:
 	test/compat/interop/install.sh
-	$(ON_PRODUCTION) -run '$(RECOVERY_TESTS)'
+	$(ON_PRODUCTION) -run '$(RECOVERY_TESTS)' -skip '^TestStandby'
+production-standby:
+	test/compat/interop/install.sh
+	$(ON_PRODUCTION) -run '^TestStandby'
 production-cuts:
 	test/compat/interop/install.sh
 	$(ON_PRODUCTION) -run '^TestCut'

@@ -18,7 +18,7 @@ jobs:
       matrix:
         part: [
           test, race-ci, e2e-virtual, lint, e2e-real, race-rest-1, race-rest-2, race-rest-3, sim-cluster, sim-mirror,
-          sim-others, operations, mutants-rest, cross, vulncheck
+          sim-others, operations, operation-pairs, mutants-rest, cross, vulncheck
           ]
     timeout-minutes: 40
     runs-on: ubuntu-latest
@@ -40,7 +40,7 @@ jobs:
         part: [
           browser, interop-ci, applications-ci, chaos-ci, applications-rest, notifications, kafka-tests,
           differential-rest, interop-rest, chaos-rest, production-routine, production-recovery,
-          production-cuts, model
+          production-standby, production-cuts, model
           ]
     timeout-minutes: 45
     runs-on: ubuntu-latest

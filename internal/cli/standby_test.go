@@ -26,6 +26,7 @@ type pair struct {
 type site struct {
 	t            *testing.T
 	dir, address string
+	name         string // of a link that has this site as its source
 	node         *node.Node
 }
 
@@ -40,7 +41,7 @@ acls: []
 `
 
 // newSite reserves the four consecutive ports of a node.
-func newSite(t *testing.T, dir string) *site {
+func newSite(t *testing.T, name, dir string) *site {
 	for first, count := 0, 0; ; {
 		port, err := harness.ReservePort()
 		must(t, err)
@@ -48,7 +49,7 @@ func newSite(t *testing.T, dir string) *site {
 			first, count = port, 0
 		}
 		if count++; count == 4 {
-			return &site{t: t, dir: dir, address: fmt.Sprint("127.0.0.1:", first)}
+			return &site{t: t, name: name, dir: dir, address: fmt.Sprint("127.0.0.1:", first)}
 		}
 	}
 }
@@ -93,23 +94,46 @@ func (s *site) await(line string, status int) {
 	})
 }
 
+func (s *site) rotate(flags ...string) result {
+	s.t.Helper()
+	r := runBare("", append([]string{"init", "rotate", "--yes", "--dir", s.dir}, flags...)...)
+	if r.status != 0 {
+		s.t.Fatalf("rotating %s has given %+v, want success", s.dir, r)
+	}
+	return r
+}
+
+// replaceKeys runs all steps of `stele init rotate`, and restarts the node after each.
+func (s *site) replaceKeys(flags ...string) {
+	s.t.Helper()
+	for !strings.Contains(s.rotate(flags...).out, "Replaced the nodes' keys") {
+		s.start()
+	}
+}
+
 // startPair follows "Set up the standby" of disaster-recovery.md up to the link, for a primary that has run for a while.
-func startPair(t *testing.T) *pair {
+func startPair(t *testing.T) *pair { return startPairOf(t, pairFile, false) }
+
+func startPairOf(t *testing.T, clusterFile string, hasBackup bool) *pair {
 	t.Parallel()
 	home := t.TempDir()
-	p := &pair{t: t, east: newSite(t, filepath.Join(home, "production")), west: newSite(t, filepath.Join(home, "standby"))}
+	p := &pair{t: t, east: newSite(t, "east", filepath.Join(home, "production")), west: newSite(t, "west", filepath.Join(home, "standby"))}
 	p.shared = harness.NewMovingAddress(t, p.east.address)
-	initialize := func(arguments ...string) {
-		if r := runBare("", append([]string{"init"}, arguments...)...); r.status != 0 {
-			t.Fatalf("init %v has given %+v, want success", arguments, r)
+	initialize := func(s *site, more ...string) {
+		arguments := append([]string{"init", "--nodes", s.address, "--dir", s.dir}, more...)
+		if hasBackup {
+			must(t, os.Mkdir(s.dir+"-backup", 0o700))
+			arguments = append(arguments, "--backup-url", "file://"+s.dir+"-backup")
+		}
+		if r := runBare("", arguments...); r.status != 0 {
+			t.Fatalf("%v has given %+v, want success", arguments, r)
 		}
 	}
-	initialize("--nodes", p.east.address, "--dir", p.east.dir)
+	initialize(p.east)
 	p.east.start()
-	p.declare(pairFile)
+	p.declare(clusterFile)
 	p.east.expect(0, p.apply())
-	initialize("--nodes", p.west.address, "--dir", p.west.dir, "--standby-of", p.east.dir,
-		"--shared-name", strings.Replace(p.shared.Addr, "127.0.0.1", "localhost", 1))
+	initialize(p.west, "--standby-of", p.east.dir, "--shared-name", strings.Replace(p.shared.Addr, "127.0.0.1", "localhost", 1))
 	p.west.start()
 	p.east.start()
 	return p
@@ -208,7 +232,7 @@ func TestAStandbyFollowsRevocationsAndRejectsChangesThatItsLinkWouldUndo(t *test
 	p.east.expect(0, "user delete billing --yes")
 	p.awaitLogin(old, p.west, false)
 	p.awaitLogin(billing, p.west, false)
-	p.west.expect(0, "events", "credential-deleted")
+	p.west.expect(0, "events", "credential deleted", "the entry of an application follows")
 
 	for _, change := range []string{
 		"user delete shop --yes", "acl add --allow-principal User:eve --operation read --topic orders",
@@ -223,19 +247,10 @@ func TestAStandbyFollowsRevocationsAndRejectsChangesThatItsLinkWouldUndo(t *test
 func TestTheLinkSurvivesTheReplacementOfAllSecretsOfBothSites(t *testing.T) {
 	p := startPair(t)
 	p.link()
-	rotate := func(s *site, flags ...string) result {
-		r := runBare("", append([]string{"init", "rotate", "--yes", "--dir", s.dir}, flags...)...)
-		if r.status != 0 {
-			t.Fatalf("rotating %s has given %+v, want success", s.dir, r)
-		}
-		return r
-	}
-	rotate(p.east, "--new-ca")
+	p.east.rotate("--new-ca")
 	for _, s := range []*site{p.east, p.west} {
 		p.east.expect(0, p.apply())
-		for !strings.Contains(rotate(s, "--use-new-ca").out, "Replaced the nodes' keys") {
-			s.start()
-		}
+		s.replaceKeys("--use-new-ca")
 		p.east.expect(0, p.apply())
 		p.produce(p.handOut("shop"), s.dir)
 		p.west.await("mirror switchover east --dry-run", 0)

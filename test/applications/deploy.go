@@ -33,7 +33,7 @@ func (s *Suite) RestartWithNewFiles() {
 		s.wentBack[name] = true
 	}
 	s.writersKilled = time.Now()
-	s.UseClientFiles(s.clientFiles)
+	s.useClientFiles(s.clientFiles)
 	s.startStopped()
 	s.AwaitProgress()
 	s.judged = time.Now()

@@ -54,14 +54,14 @@ func DeclaredTopics() (entries string) {
 func StartDeclared(t testing.TB, clients string, except ...string) *Suite {
 	t.Helper()
 	s := newSuite(t, nil, except)
-	s.UseClientFiles(clients)
+	s.useClientFiles(clients)
 	s.start()
 	return s
 }
 
-// UseClientFiles hands out the client files in a directory that `stele apply` has written. A running application keeps
+// useClientFiles hands out the client files in a directory that `stele apply` has written. A running application keeps
 // its old files until the suite stops and starts it, as in [Suite.AcrossFailover].
-func (s *Suite) UseClientFiles(clients string) {
+func (s *Suite) useClientFiles(clients string) {
 	s.t.Helper()
 	auditor := s.load(filepath.Join(clients, "auditor", clientFileNames[java]))
 	s.clientFiles = clients

@@ -182,7 +182,8 @@ func (s *switchover) defineReverseLink(ctx context.Context) error {
 			settings.Standby, settings.ACLs = true, false
 		}
 	} else if needsLogin := s.link.Standby && s.reverse.Properties == nil; needsLogin && s.newLogin != nil {
-		if s.reverse.Properties, err = s.newLogin(); err != nil {
+		s.reverse.Properties, err = s.newLogin()
+		if err != nil {
 			return err
 		}
 	}

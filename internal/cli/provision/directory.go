@@ -85,7 +85,8 @@ func readDirectory(dir string) (*directory, error) {
 		return nil, fmt.Errorf("%s has no nodes: pass the --dir that `stele init` has written", dir)
 	}
 	slices.SortFunc(d.nodes, func(a, b Node) int { return a.ID - b.ID })
-	if d.site, err = ReadSite(dir); err != nil {
+	d.site, err = ReadSite(dir)
+	if err != nil {
 		return nil, err
 	}
 	d.site.share(d.nodes)

@@ -71,7 +71,7 @@ func TestScramCredentialsAreValidatedAndStored(t *testing.T) {
 		}
 	}
 	r := k.must(alter(ups{scramUp("b", 2, 16384), scramUp("c", 1, 1)}, scramDown("there", 1)))
-	if kinds(r.Records) != "RemoveUserScramCredential UserScramCredential" || !r.Atomic ||
+	if kinds(r.Records) != "RemoveUserScramCredential UserScramCredential NoOp" || !r.Atomic ||
 		len(r.Reply.(AlterScramReply).Users) != 3 {
 		t.Errorf("good and bad: %s %+v", kinds(r.Records), r.Reply)
 	}
@@ -410,7 +410,7 @@ func TestSnapshotKeepsQuotasCredentialsACLsAndTokens(t *testing.T) {
 	}
 	k.must(k.c.DeleteACLs(k.at(), del))
 	same("some removed",
-		"ClientQuota ClientQuota AccessControlEntry UserScramCredential DelegationToken DelegationToken")
+		"ClientQuota ClientQuota AccessControlEntry UserScramCredential DelegationToken DelegationToken NoOp")
 }
 
 // The mutation quota has an 11-second burst and can go into debt, which rejects strict requests and throttles others.

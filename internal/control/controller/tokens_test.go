@@ -54,7 +54,7 @@ func TestAUsersTokensAreRemovedBeforeItsCredentialAndNeedNotFitOneBatch(t *testi
 	if missing := deleteCredential(1); len(missing.Records) > 0 {
 		t.Errorf("a failed deletion wrote %s, want nothing", kinds(missing.Records))
 	}
-	const want = "RemoveDelegationToken RemoveUserScramCredential"
+	const want = "RemoveDelegationToken RemoveUserScramCredential NoOp" // the last record has the revoked password
 	if r := deleteCredential(2); kinds(r.Records) != want || r.Atomic {
 		t.Errorf("got %s, atomic: %t; want %s, not atomic", kinds(r.Records), r.Atomic, want)
 	}

@@ -222,6 +222,16 @@ func TestControllerAcceptsItsOwnCredential(t *testing.T) {
 	}
 }
 
+func TestAListenerRejectsTheUserThatItsLoginModuleNames(t *testing.T) {
+	s := newServer(t, false, "listener.name.l.scram-sha-256.sasl.jaas.config="+scramModule+`rejectedUser="node";`)
+	if id, _, _ := converse(t, s, saslscram.Auth{User: "node", Pass: "new-secret"}.AsSha256Mechanism()); id != nil {
+		t.Errorf("node has logged in as %v, want it rejected", id)
+	}
+	if id, _, _ := converse(t, s, saslscram.Auth{User: "alice", Pass: "secret-256"}.AsSha256Mechanism()); id == nil {
+		t.Error("alice was rejected, want only node to be")
+	}
+}
+
 func TestSessionEndsWithTheTokenOrTheLimit(t *testing.T) {
 	s := newServer(t, false, "listener.name.l.oauthbearer.connections.max.reauth.ms=300000")
 	for lifetime, want := range map[int64]time.Duration{100: 100 * time.Second, 1000: 300 * time.Second} {

@@ -51,7 +51,7 @@ func newFailoverSites(t *testing.T, except ...string) *failoverSites {
 	s.primary, s.standby = s.startCluster("EAST"), s.startCluster("WEST")
 	s.address = harness.NewMovingAddress(t, s.primary.Bootstrap()[0])
 	s.suite = applications.Start(t, []string{s.address.Addr}, except...)
-	s.followSection("Set up the standby")
+	s.followSection("Create the link")
 	return s
 }
 
@@ -65,7 +65,7 @@ func (s *failoverSites) translate(script string) string {
 func (s *failoverSites) followSection(heading string) (output string) {
 	s.t.Helper()
 	for _, block := range harness.CodeBlocks(s.t, filepath.Join(root, "docs", "how-to", "disaster-recovery.md"), heading) {
-		output += s.sh(s.translate(block.Text))
+		output += s.sh(s.translate(byAddress.Replace(block.Text)))
 	}
 	return output
 }

@@ -69,9 +69,15 @@ func (s *twoSites) await(script, want string) {
 func (s *twoSites) follow(guide, heading string) {
 	s.t.Helper()
 	for _, block := range harness.CodeBlocks(s.t, filepath.Join(root, "docs", "how-to", guide), heading) {
-		s.sh(block.Text)
+		s.sh(byAddress.Replace(block.Text))
 	}
 }
+
+// byAddress adapts the commands of disaster-recovery.md to clusters that are not from `stele init`, and need no login.
+var byAddress = strings.NewReplacer(
+	"EAST=production/admin.properties WEST=standby/admin.properties", "", "--brokers 3", "", "--command-config", "-b",
+	"east --standby", `east --standby --source "$EAST"`, "west --standby", `west --standby --source "$WEST"`,
+)
 
 // produce writes the numbers from first to last to orders. cluster has the flags that reach the cluster.
 func (s *twoSites) produce(cluster string, first, last int) {
@@ -143,7 +149,7 @@ func disasterRecovery(t *testing.T) {
 	primary, standby := s.start("EAST"), s.start("WEST")
 	s.sh("stele topic create orders --partitions 1 " + east)
 	s.produce(east, 1, 2)
-	s.follow(guide, "Set up the standby")
+	s.follow(guide, "Create the link")
 	s.expectBilling(east, "1 2")
 
 	s.follow(guide, "Switch over")

@@ -38,26 +38,26 @@ func TestRestoreOnNewMachines(t *testing.T) {
 	})
 }
 
-func TestUndoOfADeployment(t *testing.T) {
-	run(t, withoutDeployment, func(c *production.Cluster) {
-		c.Follow("backup.md", "Before the deployment")
-		c.Suite.AwaitProgress()
-		c.Sh("echo wrong | stele produce ledger")
-		c.Suite.AcrossUndo(func() {
-			const ofBankAndTotals = "ledger $(stele topic list | grep -o '^totals[^ ]*') --group bank --group totals"
-			goBack := c.Commands("backup.md", "Go back", "invoices --group billing", ofBankAndTotals)
-			preview, _, _ := strings.Cut(goBack, "\n")
-			c.Await(preview, "This would restore") // once the sessions of the killed members have expired
-			undo := regexp.MustCompile(`(?s)To undo this restore.*?--until (\S+)`).FindStringSubmatch(c.Sh(goBack))
-			if undo == nil {
-				c.Fatal("the restore printed no undo command, want one with a restore point")
-			}
-			c.Sh(c.Commands("backup.md", "Correct the applications downstream",
-				"invoices", "ledger", "UNDO_POINT", undo[1]), " wrong\n")
-			c.Sh("stele topic delete ledger-wrong --yes")
-		})
-		c.MustFail("stele consume ledger --from earliest --stop-at-end | grep wrong", "")
+func TestUndoOfADeployment(t *testing.T) { run(t, withoutDeployment, undoADeployment) }
+
+func undoADeployment(c *production.Cluster) {
+	c.Follow("backup.md", "Before the deployment")
+	c.Suite.AwaitProgress()
+	c.Sh("echo wrong | stele produce ledger")
+	c.Suite.AcrossUndo(func() {
+		const ofBankAndTotals = "ledger $(stele topic list | grep -o '^totals[^ ]*') --group bank --group totals"
+		goBack := c.Commands("backup.md", "Go back", "invoices --group billing", ofBankAndTotals)
+		preview, _, _ := strings.Cut(goBack, "\n")
+		c.Await(preview, "This would restore") // once the sessions of the killed members have expired
+		undo := regexp.MustCompile(`(?s)To undo this restore.*?--until (\S+)`).FindStringSubmatch(c.Sh(goBack))
+		if undo == nil {
+			c.Fatal("the restore printed no undo command, want one with a restore point")
+		}
+		c.Sh(c.Commands("backup.md", "Correct the applications downstream",
+			"invoices", "ledger", "UNDO_POINT", undo[1]), " wrong\n")
+		c.Sh("stele topic delete ledger-wrong --yes")
 	})
+	c.MustFail("stele consume ledger --from earliest --stop-at-end | grep wrong", "")
 }
 
 func TestBackupSettingsACopyAndARehearsal(t *testing.T) {

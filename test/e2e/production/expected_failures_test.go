@@ -10,10 +10,7 @@ import (
 
 // expectedFailures lists the tests that a known fault of Stele fails. Such a test must fail with the given message, and
 // with no other. Remove an entry together with its fault: the test fails as soon as it would pass.
-var expectedFailures = map[string]production.ExpectedFailure{
-	// No certificate has a name that the two sites share, and the sites have different CAs and passwords.
-	"TestApplicationsKeepTheirFilesThroughASwitchover": {Issue: 87, Message: `certificate is valid for .*, not for kafka`},
-}
+var expectedFailures = map[string]production.ExpectedFailure{}
 
 // run is [production.Run] with the test's entry in expectedFailures.
 func run(t *testing.T, options production.Options, test func(c *production.Cluster)) {

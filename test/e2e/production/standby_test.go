@@ -16,102 +16,153 @@ var east, west = production.East, production.West
 // withStandby leaves out the application that would never finish the item in which it is killed.
 var withStandby = production.Options{Standby: true, Without: []string{"deployment"}}
 
-// The flags of the section "Secured clusters" of disaster-recovery.md.
-const (
-	atEast        = `-b "$EAST" --command-config production/admin.properties`
-	atWest        = `-b "$WEST" --command-config standby/admin.properties`
-	eastAsSource  = " --source-command-config production/admin.properties"
-	westAsSource  = " --source-command-config standby/admin.properties"
-	eastLinkLogin = " production/clients/link/java.properties"
-	westLinkLogin = " standby/clients/link/java.properties"
-)
+// sites is a primary with a linked standby. The operator's profile and the applications' address lead to the primary.
+type sites struct {
+	*production.Cluster
+	primary, standby production.Site
+}
 
-func setUpTheStandby(c *production.Cluster) {
-	c.Follow("disaster-recovery.md", "Set up the standby",
-		`--source "$EAST"`, `--source "$EAST" --source-config`+eastLinkLogin, `-b "$WEST"`, atWest)
-	c.Await("stele mirror promote east --force --dry-run "+atWest, "back to the restore point")
+func linkSites(c *production.Cluster) *sites {
+	s := &sites{c, east, west}
+	c.Follow("disaster-recovery.md", "Create the link")
+	s.awaitRestorePoint()
 	c.Suite.AwaitProgress()
+	return s
 }
 
-func switchOver(c *production.Cluster) {
-	c.Follow("disaster-recovery.md", "Switch over",
-		`-b "$WEST"`, atWest+eastAsSource+" --reverse-source-config"+westLinkLogin)
+// translate adapts commands for a primary in the east to the present roles.
+func (s *sites) translate(script string) string {
+	if s.primary.Dir == east.Dir {
+		return script
+	}
+	return strings.NewReplacer("east", "west", "west", "east", "EAST", "WEST", "WEST", "EAST").Replace(script)
 }
 
-// restartApplicationsAt restarts the applications with the client files of a site, which must have all of their
-// records. The guide moves only an address, but each site has its own CA and passwords.
-func restartApplicationsAt(c *production.Cluster, site production.Site) {
-	c.Suite.AcrossFailover(func() time.Time {
-		c.Suite.UseClientFiles(c.Path(site.Dir + "/clients"))
-		return time.Now()
-	})
+func (s *sites) awaitRestorePoint() {
+	s.Await(s.translate(`stele mirror promote east --force --dry-run --command-config "$WEST"`), "back to the restore point")
 }
 
-func TestApplicationsKeepTheirFilesThroughASwitchover(t *testing.T) {
-	options := production.Options{Standby: true, Prepare: func(c *production.Cluster) {
-		// The client files get the address through which stele apply has connected.
-		c.PointSharedNameAt(east)
-		c.Sh("stele apply production/cluster.yaml -b " + production.SharedName + ":9092" + east.Login())
-	}}
-	run(t, options, func(c *production.Cluster) {
-		setUpTheStandby(c)
-		switchOver(c)
-		c.PointSharedNameAt(west)
-		c.Suite.AwaitProgress()
-	})
+// moveToStandby points the applications' address and the operator's profile at the site that has been promoted.
+func (s *sites) moveToStandby() {
+	s.PointSharedNameAt(s.standby)
+	s.Sh("stele profile create production --replace --from " + s.standby.Admin())
 }
 
-func TestSwitchoverLosesNothing(t *testing.T) {
-	run(t, withStandby, func(c *production.Cluster) {
-		setUpTheStandby(c)
-		switchOver(c)
-		restartApplicationsAt(c, west)
-	})
-}
-
-func TestFailoverInADisasterAndBack(t *testing.T) {
-	run(t, withStandby, func(c *production.Cluster) {
-		setUpTheStandby(c)
-		c.AllowMessages("records-discarded")
-		c.Kill(east.Hosts...)
-		c.Suite.AcrossFailover(func() time.Time {
-			out := c.Follow("disaster-recovery.md", "Fail over in a disaster", `-b "$WEST"`, atWest)
-			if !strings.Contains(out, "continue as after a crash") {
-				c.Error("the promotion is not exact, want it to go back to a restore point")
-			}
-			c.Suite.UseClientFiles(c.Path(west.Dir + "/clients"))
-			return promotedPoint(c)
-		})
-		c.Suite.CheckResults()
-
-		c.Start(east.Hosts...)
-		c.AwaitSync(east)
-		c.Follow("disaster-recovery.md", "When the primary returns",
-			`--source "$WEST"`, `--source "$WEST" --source-config`+westLinkLogin,
-			`-b "$WEST"`, atWest, `-b "$EAST"`, atEast)
-		c.Await("stele mirror promote west --force --dry-run "+atEast, "back to the restore point")
-		for _, at := range []string{atEast, atWest} {
-			// The backup sets its copies of the truncated records aside only with its next upload.
-			c.Sh("stele backup create after-the-return " + at + " && stele discarded purge --yes " + at)
+// inTurn runs operations, and the common checks between them. [production.Run] checks after the last operation.
+func (s *sites) inTurn(operations ...func()) {
+	for i, operate := range operations {
+		if i > 0 {
+			s.Check()
 		}
-		c.Follow("disaster-recovery.md", "Switch back", `-b "$EAST"`, atEast+westAsSource)
-		restartApplicationsAt(c, east)
+		operate()
+		s.awaitRestorePoint()
+	}
+}
+
+func (s *sites) switchOver() {
+	s.switchBy(s.translate(s.Commands("disaster-recovery.md", "Switch over")))
+}
+func (s *sites) switchBack() { s.switchBy(s.Commands("disaster-recovery.md", "Switch back")) }
+
+// switchBy runs the commands of a switchover, through which all applications keep running with the files that they have.
+func (s *sites) switchBy(commands string) {
+	s.Suite.AcrossOutage(func() {
+		s.Sh(commands)
+		s.moveToStandby()
+		s.primary, s.standby = s.standby, s.primary
 	})
 }
 
-// promotedPoint returns the time of the restore point to which the west has gone back.
-func promotedPoint(c *production.Cluster) time.Time {
+// failOver loses the primary, promotes the standby by force, and makes the returning primary the standby.
+func (s *sites) failOver() {
+	s.AllowMessages("records-discarded")
+	s.Kill(s.primary.Hosts...)
+	s.Suite.AcrossFailover(func() time.Time {
+		s.Sh(s.translate(s.Commands("disaster-recovery.md", "Fail over in a disaster")), "continue as after a crash")
+		s.moveToStandby()
+		return s.promotedPoint()
+	})
+	s.Suite.CheckResults()
+
+	s.Start(s.primary.Hosts...)
+	s.AwaitSync(s.primary)
+	s.Sh(s.translate(s.Commands("disaster-recovery.md", "When the primary returns")))
+	s.primary, s.standby = s.standby, s.primary
+	s.awaitRestorePoint()
+	s.purgeDiscarded()
+}
+
+func (s *sites) purgeDiscarded() {
+	for _, site := range []production.Site{east, west} {
+		// The backup sets its copies of the truncated records aside only with its next upload.
+		s.Sh("stele backup create before-purge-$(date +%s)" + site.Login() + " && stele discarded purge --yes" + site.Login())
+	}
+}
+
+// promotedPoint returns the time of the restore point to which the standby has gone back.
+func (s *sites) promotedPoint() time.Time {
 	var status struct {
 		Topics []struct {
 			Promotion struct{ RestorePointTimestamp int64 }
 		}
 	}
-	out, err := c.Try("stele mirror status east --output json " + atWest + " 2>/dev/null")
+	out, err := s.Try(s.translate(`stele mirror status east --output json --command-config "$WEST" 2>/dev/null`))
 	if err == nil {
 		err = json.Unmarshal([]byte(out), &status)
 	}
 	if err != nil || len(status.Topics) == 0 || status.Topics[0].Promotion.RestorePointTimestamp <= 0 {
-		c.Fatalf("the status has no promotion (%v): %s", err, out)
+		s.Fatalf("the status has no promotion (%v): %s", err, out)
 	}
 	return time.UnixMilli(status.Topics[0].Promotion.RestorePointTimestamp)
+}
+
+func (s *sites) undelete() {
+	s.Suite.AcrossUndelete(func() { s.Follow("undelete.md", "Undo a deletion") })
+}
+
+func (s *sites) undo() { undoADeployment(s.Cluster) }
+
+// restore loses all disks of the primary, and restores its backup.
+func (s *sites) restore() {
+	s.AllowMessages("applications-waiting")
+	s.Suite.AcrossRestore(func() time.Time {
+		saved := time.Now()
+		s.Sh("stele backup create before-the-loss")
+		s.Destroy(s.primary.Hosts...)
+		s.Sh(s.Commands("backup.md", "Restore the cluster", "node1 node2 node3", strings.Join(s.primary.Hosts, " ")))
+		return saved
+	})
+}
+
+// rotate replaces the applications' passwords, and the keys of the primary's nodes and of the link.
+func (s *sites) rotate() {
+	s.Sh("cp -a production/clients/shop old-shop")
+	s.Follow("rotate.md", "Change an application's password", "shop", "--all")
+	s.Suite.RestartWithNewFiles()
+	s.Suite.During("the replacement of the secrets", func() {
+		s.Follow("rotate.md", "Revoke the old password", "shop", "--all --yes")
+		s.Follow("rotate.md", "Replace the keys and the password of admin",
+			"--dir production", "--yes --dir "+s.primary.Dir, east.Admin(), s.primary.Admin())
+	})
+	for _, site := range []production.Site{east, west} {
+		s.MustFail("stele topic list --command-config old-shop/java.properties -b "+site.Bootstrap(), "password")
+	}
+}
+
+func TestStandbyTakesOverApplicationsWithUnchangedFiles(t *testing.T) {
+	run(t, production.Options{Standby: true}, func(c *production.Cluster) { linkSites(c).switchOver() })
+}
+
+func TestStandbyThroughASwitchoverAnUndoARotationAndASwitchBack(t *testing.T) {
+	run(t, withStandby, func(c *production.Cluster) {
+		s := linkSites(c)
+		s.inTurn(s.switchOver, s.undo, s.rotate, s.switchBack)
+	})
+}
+
+func TestStandbyThroughAnUndeleteAFailoverARestoreAndASwitchover(t *testing.T) {
+	run(t, withStandby, func(c *production.Cluster) {
+		s := linkSites(c)
+		s.inTurn(s.undelete, s.failOver, s.restore, s.switchOver)
+	})
 }

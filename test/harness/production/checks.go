@@ -72,8 +72,7 @@ func (c *Cluster) ExpectDrift(changes ...string) { c.expectedDrift = changes }
 // checkDrift compares a site with the file of East, because a standby must have the same topics and applications.
 func (c *Cluster) checkDrift(site Site) (problems []error) {
 	// The command exits with 1 after any drift, which may be expected.
-	out, failure := c.Try("stele apply production/cluster.yaml --check --prune --output json --clients " + site.Dir +
-		"/clients" + site.Login())
+	out, failure := c.Try("stele apply production/cluster.yaml --check --prune --output json" + site.Login())
 	var report struct {
 		Changes, Kept []struct{ Action, Kind, Name, Detail string }
 	}

@@ -72,16 +72,16 @@ func newCluster(t testing.TB, binary string, options Options) *Cluster {
 	c.receiver = startReceiver(c)
 	c.Cleanup(c.shutDown)
 
-	c.deploy(East, options.Binary)
+	c.deploy(options.Binary)
 	c.WriteFile(East.Dir+"/cluster.yaml", c.declared.clusterFile(applications.DeclaredTopics()))
-	c.Sh(c.deployCommands(East)[4])
+	c.Sh(c.deployCommands()[4])
 	c.Sh("stele profile create production --from production/admin.properties && stele profile use production")
 	c.addReceivers(East)
 	if options.Binary != "" {
 		c.Follow("queues.md", "Configure the group") // release 0.1.0 stores no entries, so `stele apply` has not done this
 	}
 	if options.Standby {
-		c.deployStandby(options.Binary)
+		c.deployStandby()
 	}
 	if options.Prepare != nil {
 		options.Prepare(c)
@@ -105,50 +105,40 @@ func (c *Cluster) startS3() {
 // BucketDir returns the directory in which the S3 server has one file for each object of the bucket.
 func (c *Cluster) BucketDir() string { return filepath.Join(filepath.Dir(c.S3.Dir), bucket) }
 
-// deployCommands returns the five commands of deploy.md for a site.
-func (c *Cluster) deployCommands(site Site) []string {
-	replacements := []string{"--dir production", "--dir " + site.Dir + " --backup-url " + site.BackupURL}
-	replacements = append(replacements, "production/", site.Dir+"/")
-	for i, host := range site.Hosts {
-		replacements = append(replacements, East.Hosts[i], host)
-	}
-	return strings.Split(c.Commands("deploy.md", "Five commands", replacements...), "\n")
+// deployCommands returns the five commands of deploy.md.
+func (c *Cluster) deployCommands() []string {
+	return strings.Split(c.Commands("deploy.md", "Five commands", "--dir production", "--dir production --backup-url "+East.BackupURL), "\n")
 }
 
-// deploy runs the first four commands of deploy.md, after which the site's nodes run.
-func (c *Cluster) deploy(site Site, binary string) {
-	for _, host := range site.Hosts {
+// deploy runs the first four commands of deploy.md, after which the nodes of East run.
+func (c *Cluster) deploy(binary string) {
+	for _, host := range East.Hosts {
 		c.Boot(host)
 		if c.deb == "" {
 			c.InstallBinary(host, binary)
 		}
 	}
-	commands := c.deployCommands(site)[:4]
+	commands := c.deployCommands()[:4]
 	if binary != "" {
 		commands[0] = binary + strings.TrimPrefix(commands[0], "stele")
 	}
 	c.Sh(strings.Join(commands, "\n"))
-	c.sites = append(c.sites, site)
+	c.sites = append(c.sites, East)
 }
 
-// deployStandby creates a second cluster with the same users, and sets the variables of disaster-recovery.md.
-func (c *Cluster) deployStandby(binary string) {
-	c.Declare(Declarations{Applications: "link: {}", ACLs: linkACLs})
-	c.deploy(West, binary)
-	// A link does not mirror a topic that the standby has already, so the standby's file declares no topics.
-	c.WriteFile(West.Dir+"/cluster.yaml", c.declared.clusterFile(""))
-	c.Sh(c.deployCommands(West)[4])
+// deployStandby starts the standby of disaster-recovery.md, which has no link yet, and sets the variables of that guide.
+func (c *Cluster) deployStandby() {
+	for _, host := range West.Hosts {
+		c.Boot(host)
+	}
+	c.PointSharedNameAt(East)
+	c.Follow("disaster-recovery.md", "Set up the standby", "kafka.example.com", SharedName+" --backup-url "+West.BackupURL)
+	c.sites = append(c.sites, West)
+	c.AwaitSync(West)
 	c.addReceivers(West)
-	c.Setenv("EAST", East.Bootstrap())
-	c.Setenv("WEST", West.Bootstrap())
+	c.Setenv("EAST", East.Admin())
+	c.Setenv("WEST", West.Admin())
 }
-
-// linkACLs are the permissions that leave-managed-kafka.md lists for a link. The user is declared as an application, so
-// that it gets a client file.
-const linkACLs = `- {principal: "User:link", topic: "*", operations: [read, describe-configs]}
-- {principal: "User:link", group: "*", operations: [describe, describe-configs]}
-- {principal: "User:link", cluster: true, operations: [describe, describe-configs]}
-`
 
 func (c *Cluster) addReceivers(site Site) {
 	for _, kind := range []string{"webhook", "heartbeat"} {

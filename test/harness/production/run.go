@@ -36,7 +36,7 @@ import (
 
 // Options describe how a test's cluster differs from the usual one.
 type Options struct {
-	// Standby adds a second cluster from `stele init`, which has the applications' users. The test creates the link.
+	// Standby adds a cluster from `stele init --standby-of`, and gives the client files [SharedName]. The test creates the link.
 	Standby bool
 	// Without names the applications of the suite that do not run.
 	Without []string
