@@ -184,6 +184,7 @@ func (s *Suite) build() map[language][]string {
 	return map[language][]string{
 		java: {
 			"java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Djava.io.tmpdir=" + s.dir,
+			"-Dsun.net.inetaddr.ttl=5", // as disaster-recovery.md says; the default would add 30 seconds to a switchover
 			"-Dlog4j2.configurationFile=file:" + inTests(s.t, "harness/reference/log4j2.properties"),
 			"-cp", classPath, "Application",
 		},
