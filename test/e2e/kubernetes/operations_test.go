@@ -210,8 +210,7 @@ func TestOwnSecretsServeClientsOutsideKubernetes(t *testing.T) {
 		apply: {topics: {orders: {partitions: 1}}, applications: {shop: {writes: [orders], passwordFile: /shop/password}}}}`)
 	r.sh("kubectl rollout status statefulset/stele")
 	// No object store runs, so the empty cluster cannot tell by itself that it has no backup to wait for.
-	// The command names the pod, because the service leads to a ready pod only a moment later.
-	r.stele("cluster admit-applications --yes --bootstrap-server stele-0.stele-nodes." + domain + ":9092")
+	r.stele("cluster admit-applications --yes")
 	r.awaitRollout()
 	r.stele("topic create tiered --config remote.storage.enable=true")
 

@@ -3,6 +3,7 @@
 package production
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -43,6 +44,10 @@ func TestPackagingLeadsAClusterOfTheFirstReleaseThroughYears(t *testing.T) {
 	options := withoutDeployment
 	options.Package = first
 	run(t, options, func(c *production.Cluster) {
+		// dpkg asks about an edited file that it owns, if a release changes that file.
+		const ownsSettings = "dpkg-deb --info %s conffiles"
+		c.Sh(fmt.Sprintf(ownsSettings, first), "server.properties")
+		c.MustFail(fmt.Sprintf(ownsSettings, current)+" | grep server.properties", "")
 		c.Sh("cp -a production leaver")
 		if got := workingSecrets(c); !slices.Contains(got, passwordOfNodes) {
 			c.Fatalf("in the first release these secrets work: %q; want the nodes' password among them", got)
