@@ -14,8 +14,8 @@ import (
 var destructiveCommands = []string{
 	"apply", "notify remove", "redrive", "user set-password",
 	"acl remove", "backup restore", "broker remove", "cluster features downgrade", "cluster features upgrade",
-	"group delete", "group delete-offsets", "mirror delete", "mirror promote", "mirror resume", "mirror reverse",
-	"mirror reopen", "mirror switchover", "mirror update",
+	"group delete", "group delete-offsets", "mirror delete", "mirror promote", "mirror resume", "mirror follow",
+	"mirror switchover", "mirror update",
 	"partition elect", "profile delete", "quorum recover", "quorum remove", "quorum reset", "tier repair",
 	"tier resolve", "token expire", "topic delete", "topic purge", "txn abort", "txn terminate", "user delete",
 	"cluster admit-applications", "cluster resume-retention", "config set", "group skip", "topic alter", "topic trim",

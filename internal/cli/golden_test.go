@@ -50,7 +50,6 @@ var withoutGoldenFile = map[string]string{
 	"mirror pause":        "prints one sentence, and needs a second cluster",
 	"mirror resume":       "prints one sentence, and needs a second cluster",
 	"mirror delete":       "prints one sentence, and needs a second cluster",
-	"mirror reopen":       "prints one sentence, and needs a second cluster",
 	"txn terminate":       "prints one sentence, and needs an open transaction",
 	"txn abort":           "prints one sentence, and needs a hanging transaction",
 	"debug bundle":        "prints sizes and counts that differ in each run",

@@ -103,7 +103,7 @@ func TestProduceSaysThatAPromotionHasStoppedItsTopic(t *testing.T) {
 	west.expect(0, "mirror promote east --topic orders")
 	await := east.keepRunning("produce orders", strings.NewReader("late\n"))
 	await("waiting: this cluster holds up writes to 1 topic")
-	east.expect(0, "mirror reopen --yes")
+	east.expect(0, "mirror resume --applications --yes")
 	await("1 record written")
 }
 

@@ -60,7 +60,7 @@ func TestALinkFromItsCreationToAFailback(t *testing.T) {
 	west.expect(0, "mirror create east --topics orders --source "+east.addr+" --source-config "+secured.user,
 		"mirrors the cluster tiered")
 	west.awaitStatus("mirrors 1 topic, and has caught up")
-	for _, command := range []string{"update", "reverse --yes"} {
+	for _, command := range []string{"update", "follow --yes"} {
 		west.expect(1, "mirror "+command+" east --source 127.0.0.1:1", "are not sent to the new address")
 	}
 	west.expect(0, "mirror update east --throttle 5MB")
@@ -71,7 +71,7 @@ func TestALinkFromItsCreationToAFailback(t *testing.T) {
 	west.expect(0, "mirror update east --retention 0", "is changed")
 	west.expect(1, "mirror delete --yes east", "promote or delete them first")
 	west.expect(1, "mirror pause east --topic other", "not mirrored by the link east")
-	east.expect(1, "mirror reverse --yes west --source "+west.addr, "has promoted no mirror")
+	east.expect(1, "mirror follow --yes west --source "+west.addr, "has promoted no mirror")
 
 	west.expect(0, "mirror pause east", "Paused 1 topic")
 	promote := "mirror promote east --source-command-config " + secured.user
@@ -80,18 +80,23 @@ func TestALinkFromItsCreationToAFailback(t *testing.T) {
 	west.expect(1, "mirror promote east", "nothing was promoted", "--source-command-config")
 	west.expect(0, promote+" --dry-run", "can be promoted", "Nothing was changed")
 	west.expect(0, promote, "Nothing was lost")
-	west.expect(1, "mirror resume east", "stele mirror demote east")
+	west.expect(1, "mirror resume east", "stele mirror follow east")
 	east.expect(0, "mirror status", "holds up writes to 1 topic")
-	east.expect(0, "mirror reopen --dry-run", "may accept them too")
-	east.expect(0, "mirror reopen --yes")
+	east.expect(0, "mirror resume --applications --dry-run", "may accept them too")
+	east.expect(0, "mirror resume --applications --yes")
 	east.expect(0, "produce orders")
-	west.awaitStatus("orders-0: the source has offset 1, which this cluster never got")
+	west.awaitStatus("orders-0: the source has offset 1, which the topic here lacks")
 	west.expect(1, "mirror promote east", "records that were not mirrored")
 
-	east.expect(0, "mirror reverse --yes west --source "+west.addr, "Reversed 1 topic", "orders-0: offset 1")
+	east.expect(0, "mirror follow --yes west --source "+west.addr, "again in 1 topic", "orders-0: offset 1")
 	east.expect(0, "mirror promote west", "Nothing was lost")
-	east.expect(1, "mirror reverse --yes west", "run the command at the other cluster")
-	west.expect(0, "mirror reverse --yes east", "Reversed 1 topic")
+	east.expect(0, "mirror follow west --dry-run", "undo the promotion of 1 topic")
+	east.expect(0, "mirror follow west", "again in 1 topic", "The source accepts writes again")
+	east.awaitStatus("has caught up")
+	east.expect(0, "mirror promote west", "Nothing was lost")
+	east.expect(0, "produce orders")
+	east.expect(1, "mirror follow --yes west", "the command at the other cluster")
+	west.expect(0, "mirror follow --yes east", "again in 1 topic")
 	west.awaitStatus("has caught up")
 	east.expect(0, "mirror delete --yes west")
 	east.expect(0, "mirror status", "orders  promoted")

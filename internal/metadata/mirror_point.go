@@ -2,6 +2,7 @@ package metadata
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -31,6 +32,12 @@ func (i *Image) TopicAtPoint(state *MirroredTopic, point *extension.StoredPoint)
 	topic := point.Topic(state.ID)
 	if topic == nil && point.LinkEpoch != link.Epoch {
 		return extension.PointTopic{Lacking: "the link was changed after the restore point, and has found the topic since"}
+	}
+	if local, exists := i.TopicByID(state.ID); topic == nil && exists {
+		hasName := func(other extension.PointTopic) bool { return other.Topic == local.Name }
+		if slices.ContainsFunc(point.Topics, hasName) {
+			return extension.PointTopic{Lacking: "the source has replaced the topic after the restore point"}
+		}
 	}
 	if topic == nil {
 		// The source has created the topic after the point. Applications will write its records again.

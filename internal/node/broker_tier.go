@@ -102,7 +102,7 @@ func (b *brokerPart) startRestorePoints() {
 		return call.PointStep.Result(resp)
 	}
 	b.points = restorepoint.New(restorepoint.Options{
-		BrokerID: b.id, Replicas: b.replicas, Tier: b.tier,
+		BrokerID: b.id, Replicas: b.replicas, Tier: b.tier, LinkPoint: b.mirrorPoints.Latest,
 		Image: b.lifecycle.Image, CurrentImage: b.lifecycle.CurrentImage, Send: send,
 		IntervalWithoutBackup: b.config.Duration(config.RemoteLogStorageSnapshotIntervalMs),
 		Credentials:           b.config.Bool(config.RemoteLogStorageSnapshotCredentialsEnable),

@@ -14,8 +14,8 @@ import (
 
 // MirrorDemoted is the result of Demote.
 type MirrorDemoted struct {
-	// Topics names the topics that follow again.
-	Topics []string `json:"topics"`
+	// Demoted names the topics that follow again.
+	Demoted []string `json:"demoted"`
 	// ReopensSource is set if the source had stopped its writes, and accepts them again.
 	ReopensSource bool `json:"reopensSource"`
 }
@@ -28,23 +28,23 @@ func Demote(
 ) (MirrorDemoted, error) {
 	p := newPromotion(client, link, options)
 	defer p.close()
-	result := MirrorDemoted{Topics: []string{}}
+	result := MirrorDemoted{Demoted: []string{}}
 	source, err := p.checkDemotion(ctx)
 	if err != nil {
-		return result, fmt.Errorf("nothing was demoted: %w", err)
+		return result, fmt.Errorf("nothing was changed: %w", err)
 	}
 	var sourceErr error
 	if source.IsStele {
 		sourceErr = p.connectSource(ctx)
 	}
 	// Whoever has promoted with --silence may have no administrator's credentials for the source, and needs none.
-	needsSource := len(p.promoted) == 0 || source.HasHandover ||
+	needsSource := source.HasHandover ||
 		slices.ContainsFunc(p.promoted, func(t MirroredTopic) bool { return t.Promotion.StoppedSource })
 	if sourceErr != nil && needsSource {
-		return result, fmt.Errorf("nothing was demoted: %w", sourceErr)
+		return result, fmt.Errorf("nothing was changed: %w", sourceErr)
 	}
 	for _, t := range p.promoted {
-		result.Topics = append(result.Topics, t.Topic)
+		result.Demoted = append(result.Demoted, t.Topic)
 	}
 	result.ReopensSource = p.source != nil && p.source.mayHold(slices.Concat(p.pending, p.promoted))
 	if dryRun {
@@ -64,8 +64,8 @@ func Demote(
 }
 
 func errWrittenHere(partition kafka.TopicPartition) error {
-	return fmt.Errorf("%s has got records since its promotion, which the source lacks; keep using this cluster, or choose "+
-		"other topics with --topic", partition)
+	return fmt.Errorf("%s has got records since its promotion, which the source lacks; keep using this cluster, and run "+
+		"the command at the other cluster, or choose other topics with --topic", partition)
 }
 
 // checkDemotion runs the checks that do not hold up any producer.
@@ -113,7 +113,7 @@ func (p *promotion) checkDemotion(ctx context.Context) (source extension.MirrorS
 func (p *promotion) demote(ctx context.Context) error {
 	begun, err := newAttempt(ctx, p.client, p.name)
 	if err != nil {
-		return fmt.Errorf("nothing was demoted: %w", err)
+		return fmt.Errorf("nothing was changed: %w", err)
 	}
 	here := &handover{
 		client: p.client, id: extension.HandoverID{To: p.link.SourceClusterID, Link: p.name, Demotes: true},
@@ -132,14 +132,14 @@ func (p *promotion) demote(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 		defer cancel()
 		if cancelErr := here.send(ctx, extension.HandoverCancel, idsOf(p.promoted), false); cancelErr != nil {
-			return fmt.Errorf("nothing was demoted: %w. The topics may reject writes (%v); `stele mirror reopen` ends that",
+			return fmt.Errorf("nothing was changed: %w. The topics may reject writes (%v); `stele mirror resume --applications` ends that",
 				err, cancelErr)
 		}
-		return fmt.Errorf("nothing was demoted: %w", err)
+		return fmt.Errorf("nothing was changed: %w", err)
 	}
 	change := extension.MirrorChange{Link: p.name, Action: extension.MirrorDemote, Attempt: begun.Attempt}
 	if err := changeMirroredTopics(ctx, p.client, change, targetsOf(p.promoted)); err != nil {
-		return fmt.Errorf("the demotion is unfinished, and the topics reject writes; repeat the command: %w", err)
+		return fmt.Errorf("the promotion is not undone yet, and the topics reject writes; repeat the command: %w", err)
 	}
 	awaitLeaders(ctx, p.client, p.name)
 	return nil

@@ -30,10 +30,15 @@ const (
 	// planPatience is how long a plan must lack a topic before that is believed. While the source is alive, the point
 	// can advance between the responses of two brokers.
 	planPatience = 500 * time.Millisecond
+	// maxUnaskedLoss is how much older than the mirrored records a restore point may be, unless the operator has chosen it.
+	maxUnaskedLoss = 5 * time.Second
 )
 
 // ErrNoRestorePoint matches the error of a forced promotion whose topics cannot go back to a restore point.
 var ErrNoRestorePoint = errors.New("no usable restore point")
+
+// ErrMustChoose matches the error of a forced promotion that would discard much. It needs ForceOptions.Exact or KeepAll.
+var ErrMustChoose = errors.New("choose what to lose")
 
 // ForceOptions configures a forced promotion.
 type ForceOptions struct {
@@ -43,6 +48,8 @@ type ForceOptions struct {
 	// KeepAll keeps all mirrored records, instead of going back to the link's restore point. It is implied if the source
 	// is not Stele.
 	KeepAll bool
+	// Exact goes back to the restore point, however many records that discards.
+	Exact bool
 	// Timeout bounds the wait for this cluster's leaders and coordinators, from the last step that was completed. 0 means
 	// DefaultPromoteTimeout.
 	Timeout time.Duration
@@ -127,7 +134,7 @@ func newForcing(ctx context.Context, client *kgo.Client, link string, options Fo
 	return f, err
 }
 
-// PlanForcedPromotion returns what ForcePromotion would do now, or its ErrNoRestorePoint. It changes nothing.
+// PlanForcedPromotion returns what ForcePromotion would do now, or its ErrNoRestorePoint or ErrMustChoose. It changes nothing.
 func PlanForcedPromotion(ctx context.Context, client *kgo.Client, link string, options ForceOptions) (ForcePlan, error) {
 	f, err := newForcing(ctx, client, link, options)
 	if err != nil {
@@ -142,7 +149,7 @@ func PlanForcedPromotion(ctx context.Context, client *kgo.Client, link string, o
 }
 
 // ForcePromotion makes mirrored topics writable without their source. From a Stele source, it first takes the topics and the
-// groups back to the link's restore point (P17), or changes nothing and returns ErrNoRestorePoint. After any other error,
+// groups back to the link's restore point (P17), or changes nothing and returns ErrNoRestorePoint or ErrMustChoose. After any other error,
 // the topics may be in the state promoting, and another call continues.
 func ForcePromotion(ctx context.Context, client *kgo.Client, link string, options ForceOptions) (ForcedPromotion, error) {
 	f, err := newForcing(ctx, client, link, options)
@@ -204,7 +211,7 @@ func (f *forcing) retry(ctx context.Context, step func(context.Context) error) (
 	for waited := range admin.Attempts(ctx, time.Until(f.deadline)) {
 		err = step(ctx)
 		isDenied := errors.Is(err, kerr.ClusterAuthorizationFailed)
-		lacksPoint := errors.Is(err, ErrNoRestorePoint) && waited >= planPatience
+		lacksPoint := (errors.Is(err, ErrNoRestorePoint) || errors.Is(err, ErrMustChoose)) && waited >= planPatience
 		if err == nil || isDenied || lacksPoint {
 			break
 		}
@@ -222,7 +229,7 @@ func (f *forcing) advise(err error) error {
 		state = "the promotion is unfinished"
 	}
 	switch {
-	case errors.Is(err, ErrNoRestorePoint) || errors.Is(err, kerr.ClusterAuthorizationFailed):
+	case errors.Is(err, ErrNoRestorePoint) || errors.Is(err, ErrMustChoose) || errors.Is(err, kerr.ClusterAuthorizationFailed):
 		return fmt.Errorf("%s: %w", state, err)
 	case f.options.KeepAll:
 		return fmt.Errorf("%s: %w; repeat the command", state, err)
@@ -306,7 +313,43 @@ func (f *forcing) plan(ctx context.Context) (pointPlan, error) {
 	for _, t := range planned.Topics {
 		plan[t.ID] = t
 	}
+	if err := f.checkLoss(plan); err != nil {
+		return nil, err
+	}
 	return plan, nil
+}
+
+// checkLoss returns ErrMustChoose if a plan discards more than the last few seconds, and the operator has not asked for that.
+func (f *forcing) checkLoss(plan pointPlan) error {
+	// A promotion that has begun has passed this check, and its leaders no longer see the source.
+	if f.options.Exact || f.hasBegun {
+		return nil
+	}
+	var total, oldestPoint int64
+	var counts []string
+	for _, t := range f.remaining {
+		planned, discarded := plan[t.ID], int64(0)
+		for partition, end := range planned.Target.Ends {
+			later := planned.LogEnds[partition] - end
+			discarded += later
+			// After a restart, a leader does not know for how long it has copied beyond the point.
+			seen := t.Leaders[partition].SourceSeen
+			if isOld := seen < 0 || seen-planned.Target.Time > maxUnaskedLoss.Milliseconds(); later > 0 && isOld {
+				oldestPoint = min(cmp.Or(oldestPoint, planned.Target.Time), planned.Target.Time)
+			}
+		}
+		if discarded > 0 {
+			total += discarded
+			counts = append(counts, fmt.Sprintf("%d of %s", discarded, t.Topic))
+		}
+	}
+	if oldestPoint == 0 {
+		return nil
+	}
+	records := humanize.Plural(int(total), "record")
+	return fmt.Errorf("the restore point of %s may be much older than the mirrored records, so %w. Add --exact to go back to that "+
+		"point and discard up to %s (%s), which `stele redrive TOPIC --discarded` can send again. Or add --keep-all to keep those %[3]s, %[5]s",
+		humanize.Timestamp(oldestPoint), ErrMustChoose, records, humanize.FirstNames(counts, ", ", 10), keepAllRisk)
 }
 
 func (f *forcing) lackingError(planned extension.ForcedPromotionPlan) error {

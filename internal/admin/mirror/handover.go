@@ -72,8 +72,7 @@ func (p *promotion) connectSource(ctx context.Context) error {
 		}
 		client.Close()
 	}
-	return fmt.Errorf("cannot administer the source, for which --source and --source-command-config give the address and "+
-		"the credentials: %w", err)
+	return fmt.Errorf("cannot administer the source, for which --source-command-config gives the credentials: %w", err)
 }
 
 func (h *handover) check(ctx context.Context, clusterID string) (err error) {
@@ -242,12 +241,12 @@ func (m Mirrors) UnfinishedReturn(h extension.HandoverStatus) (link string) {
 
 // DescribeHandover returns what a handover means, to follow the words "this cluster", and what an operator can do.
 func (m Mirrors) DescribeHandover(h extension.HandoverStatus) (state, advice string) {
-	const ifLost = "if that cluster is lost, run `stele mirror reopen` here"
+	const ifLost = "if that cluster is lost, run `stele mirror resume --applications` here"
 	topics := humanize.Plural(len(h.Topics), "topic")
 	switch returnLink := m.UnfinishedReturn(h); {
 	case h.Demotes:
-		return fmt.Sprintf("rejects writes to %s, whose demotion is unfinished", topics),
-			fmt.Sprintf("repeat `stele mirror demote %s`, or keep the topics promoted with `stele mirror reopen`", h.Link)
+		return fmt.Sprintf("rejects writes to %s, whose promotion is being undone", topics),
+			fmt.Sprintf("repeat `stele mirror follow %s`, or keep the topics promoted with `stele mirror resume --applications`", h.Link)
 	case returnLink != "":
 		return fmt.Sprintf("turns applications away, and the switchover from the cluster %s back to it is unfinished", h.To),
 			fmt.Sprintf("repeat `stele mirror switchover %s` here; %s", returnLink, ifLost)
@@ -255,13 +254,13 @@ func (m Mirrors) DescribeHandover(h extension.HandoverStatus) (state, advice str
 		// Until a switchover back promotes the topics, only the other cluster knows of that switchover.
 		return fmt.Sprintf("turns applications away, because they were switched over to the cluster %s", h.To),
 			"if a switchover back to this cluster was interrupted, which `stele mirror status` in that cluster shows, repeat " +
-				"it here; if consumers are to read this standby, run `stele mirror reopen` once all applications have moved"
+				"it here; if consumers are to read this standby, run `stele mirror resume --applications` once all applications have moved"
 	case h.Closed:
 		return fmt.Sprintf("turns applications away, and its switchover to the cluster %s is unfinished", h.To),
-			fmt.Sprintf("in that cluster, repeat `stele mirror switchover %s`, or undo it with `stele mirror demote %[1]s`; %s",
+			fmt.Sprintf("in that cluster, repeat `stele mirror switchover %s`, or undo it with `stele mirror follow %[1]s`; %s",
 				h.Link, ifLost)
 	}
 	return fmt.Sprintf("holds up writes to %s for their promotion in the cluster %s", topics, h.To),
-		fmt.Sprintf("if they are promoted, `stele mirror reverse` here makes them follow; otherwise repeat the command in "+
-			"that cluster, or undo it there with `stele mirror demote %s`; %s", h.Link, ifLost)
+		fmt.Sprintf("if they are promoted, `stele mirror follow` here makes them follow; otherwise repeat the command in "+
+			"that cluster, or undo it there with `stele mirror follow %s`; %s", h.Link, ifLost)
 }

@@ -359,7 +359,8 @@ func Pause(ctx context.Context, client *kgo.Client, link string, topics []string
 
 // Resume resumes some topics of a link, or the whole link if topics is empty. It returns the topics that it has
 // changed. A failed topic is compared with its source again, and fails again if the cause remains. With truncate, it
-// first rewinds to the source's history instead. Resuming a link leaves alone the topics that the source no longer has.
+// first rewinds to the source's history instead, or is deleted if the source has created it again.
+// Resuming a link leaves alone the topics that the source no longer has.
 func Resume(
 	ctx context.Context, client *kgo.Client, link string, topics []string, truncate bool,
 ) ([]string, error) {

@@ -181,7 +181,7 @@ func (p *promotion) run(ctx context.Context) (MirrorComparison, error) {
 	if err := p.commit(ctx); err != nil {
 		// The controller may have promoted some topics or all, so the source must stay as it is.
 		return comparison, fmt.Errorf("the promotion is unfinished; repeat the command, or undo it with `stele mirror "+
-			"demote %s`: %w", p.name, err)
+			"follow %s`: %w", p.name, err)
 	}
 	return comparison, nil
 }
@@ -257,7 +257,7 @@ func (p *promotion) giveUp(ctx context.Context, cause error) error {
 	}
 	if err := p.reopenSource(ctx); err != nil {
 		return fmt.Errorf("nothing was promoted: %w. The source may still reject writes (%v); repeat the command, or run "+
-			"`stele mirror demote %s`, or if this cluster is lost, `stele mirror reopen` at the source", cause, err, p.name)
+			"`stele mirror follow %s`, or if this cluster is lost, `stele mirror resume --applications` at the source", cause, err, p.name)
 	}
 	return fmt.Errorf("nothing was promoted, and the source accepts writes again: %w", cause)
 }

@@ -38,9 +38,17 @@ type reversal struct {
 // It creates or updates the link of spec. If spec has no bootstrap servers, it uses the existing link with that name as
 // it is. Repeating it succeeds.
 func Reverse(ctx context.Context, client *kgo.Client, spec MirrorSpec) ([]ReversedTopic, error) {
-	plan, err := planReversal(ctx, client, spec)
+	return reverse(ctx, client, spec, nil, false)
+}
+
+// reverse is Reverse for the topics with some names, or for all topics if there are no names.
+func reverse(ctx context.Context, client *kgo.Client, spec MirrorSpec, names []string, dryRun bool) ([]ReversedTopic, error) {
+	plan, err := planReversal(ctx, client, spec, names)
 	if err != nil {
 		return nil, err
+	}
+	if dryRun {
+		return plan.topics, nil
 	}
 	if err := changeMirroredTopics(ctx, client, plan.change, plan.targets); err != nil {
 		return nil, err
@@ -49,14 +57,8 @@ func Reverse(ctx context.Context, client *kgo.Client, spec MirrorSpec) ([]Revers
 	return plan.topics, nil
 }
 
-// PreviewReversal returns what Reverse would return now, and changes nothing.
-func PreviewReversal(ctx context.Context, client *kgo.Client, spec MirrorSpec) ([]ReversedTopic, error) {
-	plan, err := planReversal(ctx, client, spec)
-	if err != nil {
-		return nil, err
-	}
-	return plan.topics, nil
-}
+// notPromotedError says that the latest promotion, if any, was not in the other cluster.
+type notPromotedError struct{ error }
 
 // A reversalPlan is the change that reverses a link, and its effect on the topics.
 type reversalPlan struct {
@@ -65,7 +67,7 @@ type reversalPlan struct {
 	topics  []ReversedTopic
 }
 
-func planReversal(ctx context.Context, client *kgo.Client, spec MirrorSpec) (*reversalPlan, error) {
+func planReversal(ctx context.Context, client *kgo.Client, spec MirrorSpec, names []string) (*reversalPlan, error) {
 	mirrors, err := Describe(ctx, client, extension.MirrorQuery{})
 	if err = cmp.Or(err, mirrors.checkAllBrokersMirror()); err != nil {
 		return nil, err
@@ -79,13 +81,15 @@ func planReversal(ctx context.Context, client *kgo.Client, spec MirrorSpec) (*re
 	if err != nil {
 		return nil, err
 	}
+	isLeftOut := func(t extension.SourceTopic) bool { return len(names) > 0 && !slices.Contains(names, t.Topic) }
+	source.Topics = slices.DeleteFunc(source.Topics, isLeftOut)
 	reversals, err := findReversals(ctx, client, mirrors, source)
 	if err != nil {
-		return nil, fmt.Errorf("nothing was reversed: %w", err)
+		return nil, fmt.Errorf("nothing was changed: %w", err)
 	}
 	reversed, promotions, err := findTails(ctx, client, probe, reversals)
 	if err != nil {
-		return nil, fmt.Errorf("nothing was reversed: %w", err)
+		return nil, fmt.Errorf("nothing was changed: %w", err)
 	}
 	change := extension.MirrorChange{Link: spec.Name, Action: extension.MirrorReverse, WholeLink: true}
 	if probe.Definition != nil {
@@ -134,8 +138,8 @@ func findReversals(
 		case !exists: // the link creates it
 		case wasMirrored && state.Promotion == nil: // it is a mirror already
 		case promotedFromSource && state.Promotion.LeaderEpoch > t.Mirror.Promotion.LeaderEpoch:
-			return nil, fmt.Errorf("this cluster has promoted topic %s later than the source did, so it has "+
-				"the current records; run the command at the other cluster", t.Topic)
+			return nil, notPromotedError{fmt.Errorf("this cluster has promoted topic %s later than the source did, so it has "+
+				"the current records; run the command at the other cluster", t.Topic)}
 		case count > t.Partitions:
 			return nil, fmt.Errorf("topic %s has %d partitions here and %d at the source, and a topic cannot "+
 				"shrink; first run `stele topic alter %[1]s --partitions %[2]d` at the source", t.Topic, count,
@@ -146,9 +150,9 @@ func findReversals(
 		}
 	}
 	if !anyPromoted {
-		return nil, fmt.Errorf("the cluster %s has promoted no mirror of this cluster's topics that the link "+
+		return nil, notPromotedError{fmt.Errorf("the cluster %s has promoted no mirror of this cluster's topics that the link "+
 			"selects and may describe; promote them there first, and run this command at their old source",
-			source.ClusterID)
+			source.ClusterID)}
 	}
 	return reversals, nil
 }

@@ -130,7 +130,7 @@ func (s *switchover) prepare(ctx context.Context) error {
 	followers := s.followersIn(s.source.before)
 	for _, t := range s.promoted {
 		if _, isReversed := followers[t.ID]; !isReversed && !isResumed {
-			return fmt.Errorf("topic %s is promoted already; first run `stele mirror reverse` at the source", t.Topic)
+			return fmt.Errorf("topic %s is promoted already; first run `stele mirror follow` at the source", t.Topic)
 		}
 	}
 	if s.isPromoted() && !isResumed {
@@ -276,7 +276,7 @@ func (s *switchover) reversalTargets() (targets []mirrorTarget, err error) {
 		if !slices.EqualFunc(ends, t.Promotion.Partitions, isEqual) {
 			// It was promoted by force, or an unclean election has lost records since the comparison.
 			return nil, fmt.Errorf("topic %s lacks records of the source; first undo its promotion with `stele mirror "+
-				"demote %s`, or give those records up with `stele mirror reverse` at the source", t.Topic, s.name)
+				"follow %s`, or give those records up with `stele mirror follow` at the source", t.Topic, s.name)
 		}
 		targets = append(targets, mirrorTarget{extension.MirrorTarget{
 			ID: t.ID, StateEpoch: stateEpochs[t.ID], SourceEpoch: t.Promotion.LeaderEpoch, SharedEnds: ends,

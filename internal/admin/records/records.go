@@ -72,6 +72,8 @@ func IsOutOfRange(err error) bool { return errors.Is(err, kerr.OffsetOutOfRange)
 type ScanRange struct {
 	admin.PartitionState
 	From, To int64
+	// Discarded, unless it is nil, is read in place of the partition's log.
+	Discarded *DiscardedLog
 	// Err is set by a scan that could not read the rest of the range.
 	Err error
 }
@@ -299,10 +301,14 @@ func (p *partitionScan) visit(
 type fetchedBatch struct {
 	record.Batch
 	transaction string
+	isHidden    bool // the scan passes over it
 }
 
 // fetchBatches returns the first batches that overlap [from, to). With a Retrier it returns at least one, or an error.
 func (p *partitionScan) fetchBatches(ctx context.Context, from, to int64, maxBytes int32) ([]fetchedBatch, error) {
+	if p.Discarded != nil {
+		return p.Discarded.fetch(ctx, from)
+	}
 	var batches []fetchedBatch
 	fetchWithin := func(timeout time.Duration) error {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -318,7 +324,7 @@ func (p *partitionScan) fetchBatches(ctx context.Context, from, to int64, maxByt
 			}
 			state := transactionState(b, stable, &response.AbortedTransactions, aborting)
 			if b.NextOffset() > from {
-				batches = append(batches, fetchedBatch{b, state})
+				batches = append(batches, fetchedBatch{Batch: b, transaction: state})
 				from = b.NextOffset()
 			}
 		}
@@ -368,7 +374,7 @@ func transactionState(b record.Batch, stable bool,
 func (p *partitionScan) visitBatch(
 	ctx context.Context, b fetchedBatch, from, to int64, match func(*ScannedRecord) bool,
 ) (next int64, stopped bool) {
-	if b.IsControl() {
+	if b.IsControl() || b.isHidden {
 		return 0, false
 	}
 	skip := func(cause error) {

@@ -9,9 +9,12 @@
 package redrive
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -29,6 +32,8 @@ type Request struct {
 	Selection search.Selection `json:"selection"`
 	// Again includes the records that earlier jobs have sent.
 	Again bool `json:"again,omitempty"`
+	// Discarded selects among the records that a truncation has removed from the topic. They return to their partitions.
+	Discarded bool `json:"discarded,omitempty"`
 }
 
 // Job is a Request with the offsets that the topic had when it began. A job takes several runs if it is interrupted.
@@ -58,6 +63,8 @@ func sameInJournal[T Request | *Job](a, b T) bool {
 // Options configures a Redrive.
 type Options struct {
 	Search search.Options
+	// Keeper is a client of the cluster that has the records of Request.Discarded. nil means the cluster of the redrive.
+	Keeper *kgo.Client
 	// Rate limits the records per second. 0 is no limit.
 	Rate int
 	// Progress, unless it is nil, is called with the number of records that the run has sent so far.
@@ -73,6 +80,8 @@ type Redrive struct {
 	source  admin.TopicState
 	router  *router
 	journal *journal
+	// discarded is nil unless the request is for those records.
+	discarded map[int32]*records.DiscardedLog
 	// completed has the records of an interrupted round that this run has sent, or that this preview has counted.
 	completed offsetSet
 	// originals has the original offsets of the records that the report counts.
@@ -95,6 +104,15 @@ func Plan(ctx context.Context, client *kgo.Client, request Request, o Options) (
 		r.Job = *unfinished
 		return r, nil
 	}
+	r.Job = Job{Request: request, TopicID: r.source.ID.String(), Began: o.Search.Now.UnixMilli()}
+	if request.Discarded {
+		for _, partition := range slices.Sorted(maps.Keys(r.discarded)) {
+			if wanted := request.Selection.Partitions; len(wanted) == 0 || slices.Contains(wanted, partition) {
+				r.Job.Ranges = append(r.Job.Ranges, Range{partition, r.discarded[partition].From, r.discarded[partition].To})
+			}
+		}
+		return r, nil
+	}
 	ranges, err := selected.Ranges(ctx, r.retrier, r.source)
 	if err != nil {
 		return nil, err
@@ -103,7 +121,6 @@ func Plan(ctx context.Context, client *kgo.Client, request Request, o Options) (
 		return nil, fmt.Errorf("nothing was sent, because a part of %s cannot be read: %s; try again later, or select "+
 			"other partitions", request.Topic, unread[0])
 	}
-	r.Job = Job{Request: request, TopicID: r.source.ID.String(), Began: o.Search.Now.UnixMilli()}
 	for _, one := range ranges {
 		if one.From < one.To {
 			r.Job.Ranges = append(r.Job.Ranges, Range{one.Partition, one.From, one.To})
@@ -133,11 +150,19 @@ func load(ctx context.Context, client *kgo.Client, request Request, o Options) (
 		return nil, needs(err, "READ", request.Topic)
 	}
 	r := &Redrive{o: o, retrier: retrier, source: source, completed: offsetSet{}, originals: newOriginalSet()}
-	r.router = &router{retrier: retrier, source: source.Name, targets: map[string]*target{}}
+	r.router = &router{retrier: retrier, source: source.Name, isDiscarded: request.Discarded, targets: map[string]*target{}}
 	if request.To != "" {
 		if _, err := r.router.target(ctx, request.To); err != nil {
 			return nil, err
 		}
+	}
+	if request.Discarded {
+		r.discarded, err = records.FindDiscarded(ctx, cmp.Or(o.Keeper, client), client, request.Topic)
+		if err != nil {
+			return nil, err
+		}
+		// These records get a journal of their own, because the topic may have other records at the same offsets.
+		source.Name += "-discarded"
 	}
 	r.journal, err = readJournal(ctx, retrier, source, o.Search.InBroker)
 	return r, err
@@ -157,6 +182,17 @@ func (r *Redrive) sentBefore() history {
 	return history{}
 }
 
+// scanRange says where to read some offsets of the source.
+func (r *Redrive) scanRange(of Range) (records.ScanRange, error) {
+	p, err := r.source.PartitionByID(of.Partition)
+	toRead := records.ScanRange{PartitionState: p, From: of.From, To: of.To}
+	if r.discarded != nil {
+		// If the grace period has ended since an interrupted run, the empty log reports that.
+		toRead.Discarded = cmp.Or(r.discarded[of.Partition], &records.DiscardedLog{})
+	}
+	return toRead, err
+}
+
 // scan emits the selected records of the job, and reports whether it has reached the end of each range.
 func (r *Redrive) scan(ctx context.Context, emit search.Emit) (finished bool, err error) {
 	options := r.o.Search
@@ -167,11 +203,11 @@ func (r *Redrive) scan(ctx context.Context, emit search.Emit) (finished bool, er
 	}
 	var ranges []records.ScanRange
 	for _, one := range r.Job.Ranges {
-		p, err := r.source.PartitionByID(one.Partition)
+		toRead, err := r.scanRange(one)
 		if err != nil {
 			return false, err
 		}
-		ranges = append(ranges, records.ScanRange{PartitionState: p, From: one.From, To: one.To})
+		ranges = append(ranges, toRead)
 	}
 	err = selected.Stream(ctx, r.retrier, ranges, emit)
 	r.report.Search = selected.Report()

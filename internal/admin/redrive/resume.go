@@ -134,7 +134,7 @@ func (r *run) isInLog(ctx context.Context, of *round, p admin.PartitionState, fr
 
 // rebuild returns those records of a batch to t that still exist.
 func (r *run) rebuild(ctx context.Context, of *round, b plannedBatch, t *target) (deliveries []*delivery, err error) {
-	source, err := r.source.PartitionByID(of.Partition)
+	source, err := r.scanRange(Range{of.Partition, b.Offsets[0], b.Offsets[len(b.Offsets)-1] + 1})
 	if err != nil {
 		return nil, err
 	}
@@ -160,7 +160,7 @@ func (r *run) rebuild(ctx context.Context, of *round, b plannedBatch, t *target)
 		deliveries = append(deliveries, d)
 		size += d.content.Size
 		return nil
-	}, records.ScanRange{PartitionState: source, From: b.Offsets[0], To: b.Offsets[len(b.Offsets)-1] + 1})
+	}, source)
 	if errors.Is(err, records.ErrRecordsDeleted) {
 		return deliveries, nil
 	}

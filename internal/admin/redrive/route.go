@@ -158,7 +158,9 @@ type delivery struct {
 type router struct {
 	retrier *admin.Retrier
 	source  string
-	targets map[string]*target // nil for a topic that does not exist
+	// isDiscarded is Request.Discarded.
+	isDiscarded bool
+	targets     map[string]*target // nil for a topic that does not exist
 }
 
 // target describes a topic. It never creates one.
@@ -220,6 +222,8 @@ func (r *router) address(letter *records.ScannedRecord, to string) (origin, erro
 	// Records keep their headers when they return, so the original topic can be mistaken for a dead letter topic.
 	isDeadLetter := found && from.topic != r.source
 	switch {
+	case r.isDiscarded && cmp.Or(to, r.source) == r.source:
+		return origin{topic: r.source, partition: letter.Partition, offset: -1}, nil
 	case isDeadLetter && (to == "" || to == from.topic):
 		// A record is sent once to each topic, so naming the original topic must not change what arrives there.
 		// Otherwise an empty dead letter of a share group would count as the return of its original.

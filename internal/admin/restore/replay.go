@@ -15,6 +15,8 @@ import (
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/coordinator/share"
 	"github.com/stelelog/stele/internal/coordinator/txn"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
@@ -61,18 +63,49 @@ type coordinators struct {
 	producers map[string]set[int64]
 	// inexact has the coordinators' topics of which a partition is not as at the point.
 	inexact set[string]
+	// mirrors has the topics of tier.Point.Mirrored, and fromSource the partitions in which that has offsets, by group.
+	mirrors    set[string]
+	fromSource map[string]set[kafka.TopicPartition]
 }
 
 func newCoordinators(topics []tier.TopicDefinition) *coordinators {
 	c := &coordinators{
 		topics: map[string]tier.TopicDefinition{}, names: map[kafka.UUID]string{}, committing: map[string]set[int64]{},
-		outputs: map[int64]set[string]{}, producers: map[string]set[int64]{}, inexact: set[string]{},
+		outputs: map[int64]set[string]{}, producers: map[string]set[int64]{}, inexact: set[string]{}, mirrors: set[string]{},
+		fromSource: map[string]set[kafka.TopicPartition]{},
 	}
 	for _, d := range topics {
 		c.topics[d.Name] = d
 		c.names[d.ID] = d.Name
 	}
 	return c
+}
+
+// addMirrored adds the transactions and offsets that the source of some mirrors had. It precedes the replays.
+func (c *coordinators) addMirrored(source extension.SourcePoint) {
+	for _, topic := range source.Topics {
+		c.mirrors[topic.Topic] = true
+		for _, producer := range topic.Committing {
+			addTo(c.committing, topic.Topic, producer)
+		}
+	}
+	for _, g := range source.Groups {
+		for _, o := range g.Offsets {
+			if source.Topic(o.TopicID) == nil {
+				continue
+			}
+			added := offset{
+				group: g.Group, TopicPartition: kafka.TopicPartition{Topic: c.names[o.TopicID], Partition: o.Partition}, at: o.Offset,
+				leaderEpoch: o.LeaderEpoch, metadata: o.Metadata, isShare: g.Share, exact: true,
+			}
+			for _, d := range o.Deliveries {
+				added.deliveries = append(added.deliveries,
+					share.Range{First: d.First, Last: d.Last, State: share.DeliveryState(d.State), Count: d.Count})
+			}
+			c.addOffset(added)
+			addTo(c.fromSource, g.Group, added.TopicPartition)
+		}
+	}
 }
 
 // batches is the log of a partition.
@@ -82,6 +115,9 @@ type batches = iter.Seq2[record.Batch, error]
 func (r *Restore) replayCoordinators(ctx context.Context) error {
 	c := newCoordinators(r.point.Metadata.Topics)
 	r.coordinators = c
+	for _, source := range r.point.Mirrored {
+		c.addMirrored(source)
+	}
 	if err := r.replayTopic(ctx, kafka.TransactionTopic, c.replayTransactions); err != nil {
 		return err
 	}
@@ -256,7 +292,9 @@ func (c *coordinators) replayGroups(log batches, exact bool) error {
 	for _, s := range stored {
 		partition := kafka.TopicPartition{Topic: s.Topic, Partition: s.Partition}
 		ofEarlierTopic := s.Value.TopicID != kafka.ZeroUUID && s.Value.TopicID != c.topics[s.Topic].ID
-		if ofEarlierTopic || added[s.Group][partition] {
+		// A link copies offsets independently of its restore point.
+		isCopy := c.mirrors[s.Topic] && metadata.IsMirrorOwner(s.Value.Owner)
+		if ofEarlierTopic || isCopy || added[s.Group][partition] {
 			continue
 		}
 		addTo(added, s.Group, partition)
@@ -323,10 +361,10 @@ func (c *coordinators) replayShares(log batches, exact bool) error {
 	return nil
 }
 
-// addOffset keeps an offset if it is set, and its partition existed at the point. The caller holds mu.
+// addOffset keeps an offset if it is set, its partition existed at the point, and addMirrored has not supplied it. The caller holds mu.
 func (c *coordinators) addOffset(o offset) {
 	partitionExisted := o.Partition >= 0 && o.Partition < c.topics[o.Topic].Partitions
-	if o.at >= 0 && partitionExisted && !kafka.OwnedByCluster(o.Topic) {
+	if o.at >= 0 && partitionExisted && !kafka.OwnedByCluster(o.Topic) && !c.fromSource[o.group][o.TopicPartition] {
 		c.offsets = append(c.offsets, o)
 	}
 }

@@ -23,7 +23,7 @@ Without a terminal and without either flag, it shows the preview and exits with 
 // Confirmation is how every destructive command previews and confirms its change; see Env.Destructive.
 type Confirmation struct {
 	Question string
-	// Needed reports whether this command line is destructive, as `mirror resume` is only with --truncate. Nil means
+	// Needed reports whether this command line is destructive, as `mirror resume` is only with --applications. Nil means
 	// that every command line is.
 	Needed func() bool
 

@@ -17,15 +17,13 @@ import (
 
 // forceHelp is the part of the help of `mirror promote` that concerns --force.
 const forceHelp = `If the source is gone, --force promotes without it. From a Stele source, the topics and groups first go
-back to the link's restore point, which is a state that the source had at one instant, normally a second
-before the last contact. Applications then continue as after a crash. The records after the point are kept
-for the grace period of stele discarded. If the command is interrupted, run it again. Promote all topics of
-an application with one command, because a later command may use a later point.
+back to the link's restore point: a state that the source had at one instant, normally a second before the
+last contact. stele redrive --discarded sends the later records again. If the point is more than 5 seconds
+older than those records, the command counts them, and you must choose --exact or --keep-all. Promote all
+topics of an application with one command, because a later command may use a later point.
 
 With --keep-all, and from any other source, all mirrored records stay, and open transactions are aborted.
 The partitions then end at different times: applications may repeat input, and find parts of transactions.`
-
-const keepAllUsage = "with --force, keep the records after the restore point; applications may then repeat input"
 
 // forcePromotion runs `mirror promote --force`.
 func forcePromotion(e *command.Env, cmd *cobra.Command, link string, o mirror.ForceOptions, previewing bool) error {
@@ -96,7 +94,7 @@ func showForced(e *command.Env, link string, promoted mirror.ForcedPromotion) er
 			e.PrintLine("If they were deleted by mistake, `%s` makes them writable.", promoted.CommandForKept(link))
 		}
 		e.PrintLine("If the source still runs or returns, keep applications away from it: it accepts writes until " +
-			"`stele mirror reverse` there.")
+			"`stele mirror follow` there.")
 		e.PrintLine("`stele mirror status %s` shows all that was lost once the source responds.", link)
 		err = e.ShowFirstRows(ends)
 		e.PrintFirstLines(slices.Concat(unmirroredNotes(promoted.Unmirrored), aborted))
@@ -123,8 +121,10 @@ func printForcedVerdict(e *command.Env, link string, promoted mirror.ForcedPromo
 	}
 	var others []string
 	for _, t := range promoted.Topics {
-		if t.Promotion.PointTime != promoted.PointTime {
+		if at := t.Promotion.PointTime; at == 0 {
 			others = append(others, fmt.Sprintf("Topic %s is not as at that point.", t.Topic))
+		} else if at != promoted.PointTime {
+			others = append(others, fmt.Sprintf("Topic %s is as at the restore point of %s.", t.Topic, humanize.Timestamp(at)))
 		}
 	}
 	outlook := "Applications can move to this cluster, and continue as after a crash."
@@ -134,7 +134,7 @@ func printForcedVerdict(e *command.Env, link string, promoted mirror.ForcedPromo
 	e.PrintLine("%s, at the restore point of %s. %s", subject, humanize.Timestamp(promoted.PointTime), outlook)
 	e.PrintFirstLines(others)
 	if len(promoted.Discarded) > 0 {
-		e.PrintLine("Removed %s that came after the point; `stele discarded list` shows their copies.",
+		e.PrintLine("Removed %s that came after the point; `stele redrive TOPIC --discarded` sends them again.",
 			countOffsets(promoted.Discarded))
 	}
 }

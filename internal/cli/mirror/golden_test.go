@@ -134,11 +134,11 @@ func mirrorCases() []transcript.Case {
 			promoted := mirror.MirrorPromoted{Topics: []extension.MirrorTopic{planned}, Comparison: equal}
 			return showSwitchedOver(e, "east", mirror.SwitchedOver{MirrorPromoted: promoted, ReverseLink: "west"})
 		}),
-		transcript.Of("mirror demote east", "after a planned promotion", func(e *command.Env) error {
-			return showDemoted(e, "east", mirror.MirrorDemoted{Topics: []string{"orders"}, ReopensSource: true}, false)
+		transcript.Of("mirror follow east", "after a planned promotion", func(e *command.Env) error {
+			return showFollowed(e, "east", mirror.Followed{MirrorDemoted: mirror.MirrorDemoted{Demoted: []string{"orders"}, ReopensSource: true}})
 		}),
-		transcript.Of("mirror reverse west --source stele.west:9092", "a lost tail", func(e *command.Env) error {
-			return showReversed(e, "west", []mirror.ReversedTopic{{Topic: "orders", Discarded: lost}})
+		transcript.Of("mirror follow west --source stele.west:9092", "a lost tail", func(e *command.Env) error {
+			return showFollowed(e, "west", mirror.Followed{Reversed: []mirror.ReversedTopic{{Topic: "orders", Discarded: lost}}})
 		}),
 	}
 }

@@ -41,8 +41,7 @@ DESCRIBE on the cluster, and DESCRIBE on the topics.`,
   stele mirror promote east`,
 	}
 	cmd.AddCommand(newMirrorCreate(e), newMirrorStatus(e), newMirrorUpdate(e), newMirrorPause(e), newMirrorResume(e),
-		newMirrorSwitchover(e), newMirrorPromote(e), newMirrorDemote(e), newMirrorReverse(e), newMirrorReopen(e),
-		newMirrorDelete(e))
+		newMirrorSwitchover(e), newMirrorPromote(e), newMirrorFollow(e), newMirrorDelete(e))
 	return cmd
 }
 
@@ -343,32 +342,30 @@ read-only. Records that the source's retention removes meanwhile are reported as
 
 func newMirrorResume(e *command.Env) *cobra.Command {
 	var topics []string
-	var truncate bool
-	confirm := &command.Confirmation{
-		Question: "Discard these records?",
-		Needed:   func() bool { return truncate },
-	}
+	var applications bool
+	confirm := &command.Confirmation{Question: "Serve applications here again?", Needed: func() bool { return applications }}
 	cmd := &cobra.Command{
-		Use:   "resume NAME",
-		Short: "Continue after a pause or a failure",
-		Long: `Continue copying paused and failed topics. A failed topic is compared with its source again, and fails
-again if the cause remains.
+		Use:   "resume [NAME]",
+		Short: "Continue copying, or serve applications again after a switchover",
+		Long: `Continue copying the paused and failed topics of a link. A failed topic is compared with its source
+again, and fails again if the cause remains; see stele mirror follow.
 
-If the source was truncated or restored, --truncate makes the failed topics follow its new history. The
-mirrored records that the source no longer has are removed from the topics, and kept for the grace period
-of stele discarded.`,
-		Example: "  stele mirror resume east\n  stele mirror resume east --topic orders --truncate",
-		Args:    cobra.ExactArgs(1),
+--applications ends what a promotion or a switchover has stopped in this cluster, without asking the other
+cluster. Use it if that cluster is lost, because both would accept writes otherwise. Mirrors stay read-only,
+so after a finished switchover it lets consumers read the standby; wait until all applications have moved.`,
+		Example: "  stele mirror resume east\n  stele mirror resume east --topic orders\n  stele mirror resume --applications",
+		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if confirm.Previewing {
-				change := "resume the topics that are paused or have failed"
-				if truncate {
-					change += ", and discard the mirrored records that the source no longer has"
-				}
-				return previewMirrorChange(e, cmd, args[0], topics, change)
+			switch {
+			case applications && len(args)+len(topics) == 0:
+				return resumeApplications(e, cmd, confirm)
+			case applications || len(args) == 0:
+				return command.Usagef("mirror resume: give either the name of a link or --applications")
+			case confirm.Previewing:
+				return previewMirrorChange(e, cmd, args[0], topics, "resume the topics that are paused or have failed")
 			}
 			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
-				resumed, err := mirror.Resume(ctx, client, args[0], topics, truncate)
+				resumed, err := mirror.Resume(ctx, client, args[0], topics, false)
 				if err != nil {
 					return err
 				}
@@ -379,85 +376,8 @@ of stele discarded.`,
 		},
 	}
 	cmd.Flags().StringSliceVar(&topics, "topic", nil, mirrorTopicUsage)
-	cmd.Flags().BoolVar(&truncate, "truncate", false,
-		"let failed topics discard the records that the source no longer has")
+	cmd.Flags().BoolVar(&applications, "applications", false, "accept the applications and writes that this cluster has stopped for another")
 	return e.Destructive(cmd, confirm)
-}
-
-const reversalTimeout = 2 * time.Minute
-
-// describeReversal returns the preview of a reversal, which says how much it would discard.
-func describeReversal(topics []mirror.ReversedTopic) string {
-	offsets, partitions := 0, 0
-	for _, t := range topics {
-		for _, r := range t.Discarded {
-			offsets += int(r.To - r.From)
-			partitions++
-		}
-	}
-	change := fmt.Sprintf("make %s here read-only, and discard the records that the other cluster never got",
-		humanize.Plural(len(topics), "topic"))
-	if offsets == 0 {
-		return change + "; the end offsets show none so far"
-	}
-	return change + fmt.Sprintf("; the end offsets show %s in %s so far", humanize.Plural(offsets, "offset"),
-		humanize.Plural(partitions, "partition"))
-}
-
-func newMirrorReverse(e *command.Env) *cobra.Command {
-	var f linkFlags
-	var spec mirror.MirrorSpec
-	confirm := &command.Confirmation{Question: "Reverse these topics?"}
-	cmd := &cobra.Command{
-		Use:   "reverse NAME",
-		Short: "Make the old source follow the cluster that was promoted",
-		Long: `Run this at the old source after a failover, with the promoted Stele cluster as --source. The topics
-that were promoted there become read-only mirrors here, and only the difference is copied. Records that
-this cluster has and the other never got are removed from the topics, and kept for the grace period of
-stele discarded. The link also mirrors the other cluster's further topics, unless --topics leaves them out.
-
-To fail back, switch over this link once it has caught up. If a link with this name exists here from an
-earlier failover, no flags are needed.`,
-		Example: `  stele mirror reverse west --source stele.west.example.com:9092
-  stele mirror switchover west`,
-		Args: cobra.ExactArgs(1),
-		PreRunE: func(cmd *cobra.Command, args []string) error {
-			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
-				ctx, cancel := context.WithTimeout(ctx, reversalTimeout)
-				defer cancel()
-				mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{Link: args[0]})
-				if err != nil {
-					return err
-				}
-				existing, _ := mirrors.Link(args[0]) // without one, the flags define it
-				spec, err = linkSpec(e, cmd, &f, args[0], existing.MirrorSettings)
-				if err != nil {
-					return err
-				}
-				return f.logIn(ctx, e, &spec)
-			})
-		},
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
-				ctx, cancel := context.WithTimeout(ctx, reversalTimeout)
-				defer cancel()
-				if confirm.Previewing {
-					preview, err := mirror.PreviewReversal(ctx, client, spec)
-					if err != nil {
-						return err
-					}
-					return e.ShowPreview(describeReversal(preview))
-				}
-				reversed, err := mirror.Reverse(ctx, client, spec)
-				if err != nil {
-					return err
-				}
-				return showReversed(e, spec.Name, reversed)
-			})
-		},
-	}
-	f.register(cmd)
-	return e.Destructive(e.VerboseFlag(cmd), confirm)
 }
 
 func newMirrorDelete(e *command.Env) *cobra.Command {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -65,7 +64,7 @@ func waitingProgress(e *command.Env) func(string) {
 func newMirrorPromote(e *command.Env) *cobra.Command {
 	var o mirror.PromoteOptions
 	var source sourceFlags
-	var force, keepAll bool
+	var force, exact, keepAll bool
 	confirm := &command.Confirmation{
 		Question: "Promote these topics? Once a record is written here, this cannot be undone.",
 		Needed:   func() bool { return force },
@@ -81,7 +80,7 @@ A Stele source is made read-only first, which needs ALTER and DESCRIBE on that c
 retriable errors. Any other source stays writable, so stop its applications first. The command then waits
 until each topic has been silent for 10 seconds, and for twice as long as its recent pauses between writes.
 
-If the command was interrupted, repeat it. stele mirror demote undoes it until a record is written here.
+If the command was interrupted, repeat it. stele mirror follow undoes it until a record is written here.
 Keep the link afterwards: it reports the records that the source has beyond the mirrored ones.
 
 ` + forceHelp,
@@ -97,11 +96,14 @@ Keep the link afterwards: it reports the records that the source has beyond the 
 			if cmd.Flags().Changed("silence") && o.Silence <= 0 {
 				return command.Usagef("--silence %v: expected a positive duration", o.Silence)
 			}
-			if keepAll && !force {
-				return command.Usagef("--keep-all needs --force")
+			if (exact || keepAll) && !force {
+				return command.Usagef("--exact and --keep-all need --force")
+			}
+			if exact && keepAll {
+				return command.Usagef("give either --exact or --keep-all")
 			}
 			if force {
-				forced := mirror.ForceOptions{Topics: o.Topics, KeepAll: keepAll, Timeout: o.Timeout}
+				forced := mirror.ForceOptions{Topics: o.Topics, Exact: exact, KeepAll: keepAll, Timeout: o.Timeout}
 				return forcePromotion(e, cmd, args[0], forced, confirm.Previewing)
 			}
 			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
@@ -114,7 +116,9 @@ Keep the link afterwards: it reports the records that the source has beyond the 
 	cmd.Flags().StringSliceVar(&o.Topics, "topic", nil, mirrorTopicUsage)
 	cmd.Flags().BoolVar(&force, "force", false,
 		"promote without the source; records that are not mirrored are lost")
-	cmd.Flags().BoolVar(&keepAll, "keep-all", false, keepAllUsage)
+	cmd.Flags().BoolVar(&keepAll, "keep-all", false,
+		"with --force, keep the records after the restore point; applications may then repeat input")
+	cmd.Flags().BoolVar(&exact, "exact", false, "with --force, go back to the restore point, however many records that discards")
 	cmd.Flags().DurationVar(&o.Silence, "silence", 0,
 		"leave the source writable, and promote once it has got no write for this long")
 	cmd.Flags().DurationVar(&o.Timeout, "wait", mirror.DefaultPromoteTimeout, mirrorWaitUsage)
@@ -264,7 +268,7 @@ func showPromoted(e *command.Env, link string, promoted mirror.MirrorPromoted) (
 			humanize.Plural(len(leaderless), "partition"))
 	case len(promoted.Unmirrored) > 0:
 		err = fmt.Errorf("the source has records that were not mirrored; stop its producers, and before anything is "+
-			"written here, run `stele mirror demote %s` and promote again", link)
+			"written here, run `stele mirror follow %s` and promote again", link)
 	case promoted.Unverified != "":
 		err = fmt.Errorf("the source could not be checked for later writes (%s); see `stele mirror status %s`",
 			promoted.Unverified, link)
@@ -288,50 +292,4 @@ func showPromoted(e *command.Env, link string, promoted mirror.MirrorPromoted) (
 	}
 	printComparison(e, promoted.Comparison)
 	return nil
-}
-
-func newMirrorDemote(e *command.Env) *cobra.Command {
-	var o mirror.PromoteOptions
-	var source sourceFlags
-	var dryRun bool
-	cmd := &cobra.Command{
-		Use:   "demote NAME",
-		Short: "Undo a promotion before anything is written here",
-		Long: `Make promoted topics follow their source again, and copy what the source has got since. A Stele source
-that the promotion has made read-only accepts writes again. The command also undoes a promotion or a
-switchover that was interrupted. It changes nothing if one of the topics has got records in this cluster.`,
-		Example: "  stele mirror demote east\n  stele mirror demote east --topic orders",
-		Args:    cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
-				o.Source, o.Progress = sourceConnector(ctx, e, &source), waitingProgress(e)
-				demoted, err := mirror.Demote(ctx, client, args[0], o, dryRun)
-				if err != nil {
-					return err
-				}
-				return showDemoted(e, args[0], demoted, dryRun)
-			})
-		},
-	}
-	source.register(cmd)
-	cmd.Flags().StringSliceVar(&o.Topics, "topic", nil, mirrorTopicUsage)
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would change, and change nothing")
-	return cmd
-}
-
-func showDemoted(e *command.Env, link string, demoted mirror.MirrorDemoted, dryRun bool) error {
-	topics := humanize.Plural(len(demoted.Topics), "topic")
-	changes := []string{fmt.Sprintf("make %s follow the source again", topics)}
-	results := []string{fmt.Sprintf("The link %s mirrors %s again.", link, topics)}
-	if len(demoted.Topics) == 0 {
-		changes, results = nil, []string{"No topic was promoted."}
-	}
-	if demoted.ReopensSource {
-		changes = append(changes, "let the source accept writes again")
-		results = append(results, "The source accepts writes again.")
-	}
-	if dryRun {
-		return e.ShowPreview(changes...)
-	}
-	return e.ShowLine(demoted, "%s", strings.Join(results, " "))
 }

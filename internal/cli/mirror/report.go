@@ -178,6 +178,10 @@ func linkCaveats(link extension.MirrorLinkStatus, topics []mirror.MirroredTopic)
 	if link.Sync != nil && len(link.Sync.Problems) > 0 {
 		caveats += " Not everything that it selects is mirrored."
 	}
+	if link.Sync != nil && link.Sync.PromotedAndGone > 0 {
+		caveats += fmt.Sprintf(" The source no longer has %s, whose records are only here.",
+			humanize.Plural(link.Sync.PromotedAndGone, "promoted topic"))
+	}
 	if len(link.Point.Impairments()) > 0 {
 		caveats += " It has no current restore point for all its topics."
 	}
@@ -299,10 +303,9 @@ func mirroredTopicNotes(t extension.MirrorTopic) (notes []string) {
 		if f.Partition >= 0 {
 			subject = partitionName(t.Topic, f.Partition)
 		}
-		remedy := fmt.Sprintf("`stele mirror resume %s --topic %s --truncate` follows the source's history", t.Link,
-			t.Topic)
+		remedy := fmt.Sprintf("`stele mirror follow %s --topic %s` gives up the records that the source lacks", t.Link, t.Topic)
 		if f.SourceIsGone() {
-			remedy = fmt.Sprintf("After `stele topic delete %s`, a new topic of this name is mirrored", t.Topic)
+			remedy = fmt.Sprintf("`stele mirror follow %s --topic %s` replaces it with the source's new topic", t.Link, t.Topic)
 		} else if f.Cause == extension.MirrorSourceFollows {
 			remedy = "Promote it in the cluster that has the later records, and resume it in the other"
 		} else if f.Cause == extension.MirrorInvalidRecords {
@@ -324,7 +327,7 @@ func mirroredTopicNotes(t extension.MirrorTopic) (notes []string) {
 	for _, p := range t.Promotion.Partitions {
 		if t.Promotion.Forced && p.End >= 0 && p.SourceEnd < 0 {
 			notes = append(notes, fmt.Sprintf("%s: offset %d is the first that was not mirrored; how many "+
-				"more the source has is unknown until it responds.", partitionName(t.Topic, p.Partition), p.End))
+				"more the source had is unknown until it responds with this topic.", partitionName(t.Topic, p.Partition), p.End))
 		}
 	}
 	return append(notes, abortedNotes(t)...)
@@ -343,7 +346,7 @@ func unmirroredRanges(t extension.MirrorTopic) (ranges []mirror.UnmirroredRange)
 
 func unmirroredNotes(ranges []mirror.UnmirroredRange) (notes []string) {
 	for _, r := range ranges {
-		notes = append(notes, fmt.Sprintf("%s: the source has %s, which this cluster never got.",
+		notes = append(notes, fmt.Sprintf("%s: the source has %s, which the topic here lacks.",
 			partitionName(r.Topic, r.Partition), humanize.Offsets(r.From, r.To-1)))
 	}
 	return notes
@@ -397,27 +400,4 @@ func printMirrorProblems(e *command.Env, problems []extension.MirrorProblem) {
 	e.PrintLine("")
 	e.PrintLine("Not mirrored:")
 	e.PrintFirstLines(lines)
-}
-
-func showReversed(e *command.Env, link string, reversed []mirror.ReversedTopic) error {
-	if e.Output == "json" {
-		return e.JSON(map[string]any{"link": link, "topics": reversed})
-	}
-	e.PrintLine("Reversed %s: the link %s now mirrors the other cluster. `stele mirror status %[2]s` shows "+
-		"the progress.", humanize.Plural(len(reversed), "topic"), link)
-	var lines []string
-	for _, t := range reversed {
-		for _, r := range t.Discarded {
-			lines = append(lines, fmt.Sprintf("  %s: %s", partitionName(r.Topic, r.Partition),
-				humanize.Offsets(r.From, r.To-1)))
-		}
-	}
-	if len(lines) > 0 {
-		e.PrintLine("The other cluster never got these records. They are removed here, and `stele discarded " +
-			"list` shows their copies:")
-		e.PrintFirstLines(lines)
-	}
-	// The end offsets do not show the records that were written here after this cluster had lost mirrored ones.
-	e.PrintLine("Once the topics follow, `stele doctor` names all records that were removed here.")
-	return nil
 }

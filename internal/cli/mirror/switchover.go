@@ -110,38 +110,23 @@ func showSwitchedOver(e *command.Env, link string, switched mirror.SwitchedOver)
 	return nil
 }
 
-func newMirrorReopen(e *command.Env) *cobra.Command {
-	confirm := &command.Confirmation{Question: "Reopen this cluster?"}
-	cmd := &cobra.Command{
-		Use:   "reopen",
-		Short: "Let an old source serve applications again, without asking the other cluster",
-		Long: `Run this at a cluster whose writes a promotion or a switchover has stopped, if the other cluster is lost.
-If that cluster has promoted the topics and still runs, both accept writes afterwards; use stele mirror
-demote there instead.
-
-Mirrors stay read-only. So after a finished switchover, the command only lets consumers read the standby.
-Wait with that until all applications have moved.`,
-		Example: "  stele mirror reopen",
-		Args:    cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
-				if !confirm.Previewing {
-					if err := mirror.AbandonHandovers(ctx, client); err != nil {
-						return err
-					}
-					return e.ShowLine(map[string]any{"reopened": true},
-						"This cluster serves applications, and all its topics except mirrors accept writes.")
-				}
-				mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{})
-				if err != nil {
-					return err
-				}
-				confirm.NothingToDo = len(mirrors.Handovers) == 0
-				return e.ShowPreview(describeReopening(mirrors.Handovers)...)
-			})
-		},
-	}
-	return e.Destructive(cmd, confirm)
+// resumeApplications runs `mirror resume --applications`.
+func resumeApplications(e *command.Env, cmd *cobra.Command, confirm *command.Confirmation) error {
+	return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+		if !confirm.Previewing {
+			if err := mirror.AbandonHandovers(ctx, client); err != nil {
+				return err
+			}
+			return e.ShowLine(map[string]any{"reopened": true},
+				"This cluster serves applications, and all its topics except mirrors accept writes.")
+		}
+		mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{})
+		if err != nil {
+			return err
+		}
+		confirm.NothingToDo = len(mirrors.Handovers) == 0
+		return e.ShowPreview(describeReopening(mirrors.Handovers)...)
+	})
 }
 
 func describeReopening(handovers []extension.HandoverStatus) (changes []string) {

@@ -16,6 +16,7 @@ import (
 type redriveCommand struct {
 	request   redrive.Request
 	rate      int
+	keeper    string // the file of --source-command-config
 	schemas   *SchemaFlags
 	confirm   command.Confirmation
 	previewed *redrive.Job
@@ -32,6 +33,9 @@ The headers of Spring Kafka, Kafka Connect and share groups are known. With --to
 records to one topic. Keys, values and headers stay as they are, and timestamps are new.
 Nothing is deleted from TOPIC.
 
+With --discarded, send the records that a failover has removed from TOPIC back to their
+partitions. That needs ALTER on the cluster that keeps them.
+
 The command ends at the offsets at which it began, and sends no record twice. If it is
 interrupted or killed, run it again. A later redrive leaves out what was sent before. For
 that, it keeps a journal in the topic stele-redrive-TOPIC-journal.
@@ -41,7 +45,8 @@ stele find, with the same conditions, shows the records.`,
 		Example: `  stele redrive orders-dlt --dry-run
   stele redrive orders-dlt --key customer-17
   stele redrive orders-dlt --from -2h --rate 100 --yes
-  stele redrive orders --where '.total > 1000' --to large-orders`,
+  stele redrive orders --where '.total > 1000' --to large-orders
+  stele redrive orders --discarded`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c.request.Topic = args[0]
@@ -53,6 +58,9 @@ stele find, with the same conditions, shows the records.`,
 	flags := cmd.Flags()
 	flags.StringVar(&c.request.To, "to", "", "send all records to this topic, partitioned by key")
 	flags.BoolVar(&c.request.Again, "again", false, "include the records that an earlier redrive has sent")
+	flags.BoolVar(&c.request.Discarded, "discarded", false, "send the records that stele discarded list shows for the topic")
+	flags.StringVar(&c.keeper, "source-command-config", "",
+		"with --discarded, client properties file of the other cluster, if that keeps the records")
 	flags.IntVar(&c.rate, "rate", 0, "send at most this many records per second (0: no limit)")
 	return e.Destructive(cmd, &c.confirm)
 }
@@ -61,6 +69,12 @@ func runRedrive(e *command.Env, cmd *cobra.Command, c *redriveCommand) error {
 	ctx := cmd.Context()
 	if c.rate < 0 {
 		return command.Usagef("--rate %d: expected records per second, or 0 for no limit", c.rate)
+	}
+	if c.request.Discarded && c.request.Selection.Last > 0 {
+		return command.Usagef("--discarded does not work with --last; select the records with --from")
+	}
+	if c.keeper != "" && !c.request.Discarded {
+		return command.Usagef("--source-command-config needs --discarded")
 	}
 	decoder, err := NewDecoder(e, cmd, c.schemas)
 	if err != nil {
@@ -80,6 +94,13 @@ func runRedrive(e *command.Env, cmd *cobra.Command, c *redriveCommand) error {
 		return err
 	}
 	defer client.Close()
+	if c.keeper != "" {
+		other := &command.Env{Err: e.Err, CommandConfig: c.keeper, Abort: e.Abort}
+		if options.Keeper, _, err = other.Connect(command.Invocation(ctx, nil).Flags()); err != nil {
+			return err
+		}
+		defer options.Keeper.Close()
+	}
 	var r *redrive.Redrive
 	if c.previewed != nil {
 		r, err = redrive.Open(ctx, client, *c.previewed, options)

@@ -63,8 +63,8 @@ func (o *mirrorOp) reject(kind, name string, err *Error) {
 func (o *mirrorOp) applySourceNews(link *metadata.MirrorLink, news extension.MirrorSourceNews) {
 	state := o.img.MirroredTopic(news.ID)
 	if news.StateEpoch == 0 {
-		if !link.Owns(state) && link.State == extension.MirrorFollowing {
-			o.reject("topic", news.Topic, o.createMirror(link, news))
+		if link.State == extension.MirrorFollowing && (!link.Owns(state) || state.Failure.SourceIsGone()) {
+			o.reject("topic", news.Topic, o.provideMirror(link, news))
 		}
 		return
 	}
@@ -84,6 +84,45 @@ func (o *mirrorOp) applySourceNews(link *metadata.MirrorLink, news extension.Mir
 		o.reject("topic", topic.Name, o.growMirror(topic, link, news))
 		o.reject("topic", topic.Name, o.keepEpochsAbove(topic.ID, news.SourceEpoch))
 	}
+}
+
+// provideMirror takes the next step towards a mirror of a topic that the source has created, restored or undeleted.
+func (o *mirrorOp) provideMirror(link *metadata.MirrorLink, news extension.MirrorSourceNews) *Error {
+	if namesake := o.img.MirrorNamed(link, news.Topic); namesake != nil && namesake.ID != news.ID && namesake.Failure.SourceIsGone() {
+		topic, _ := o.img.TopicByID(namesake.ID)
+		if err := o.deleteSuperseded(topic); err != nil {
+			return err
+		}
+	}
+	state := o.img.MirroredTopic(news.ID)
+	topic, exists := o.img.TopicByID(news.ID)
+	deleted, isDeleted := o.img.DeletedTopics().Get(news.ID)
+	switch {
+	case !link.Owns(state):
+	case exists && topic.Name == news.Topic:
+		o.setState(topic, state.Entering(extension.MirrorFollowing), 0)
+		o.note(events.MirrorResumed, extension.MirrorNote{Link: link.Name, Topic: topic.Name, Detail: "the source has the topic again"})
+		return nil
+	case exists:
+		// The source has undeleted the topic under another name. The next report does the same here.
+		return o.deleteSuperseded(topic)
+	case isDeleted && !deleted.Purged:
+		return o.undelete(extension.Undelete{Name: deleted.Name, ID: news.ID, As: news.Topic})
+	}
+	return o.createMirror(link, news)
+}
+
+// deleteSuperseded deletes a mirror whose source no longer has that topic under that name. It can be undeleted for a while.
+func (o *mirrorOp) deleteSuperseded(topic *metadata.Topic) *Error {
+	if err := o.checkDeletable(topic); err != nil {
+		return err
+	}
+	o.note(events.MirrorTopicChanged, extension.MirrorNote{
+		Link: o.img.MirroredTopic(topic.ID).Link, Topic: topic.Name,
+		Detail: fmt.Sprintf("the source has replaced or renamed the topic, so the mirror with the ID %s is deleted", topic.ID),
+	})
+	o.add(o.deletionRecord(topic))
+	return nil
 }
 
 // createMirror creates a topic with the source's ID. Its state is in the same batch, so it is never writable.

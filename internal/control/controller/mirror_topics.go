@@ -54,8 +54,7 @@ func (o *mirrorOp) changeTopics(change extension.MirrorChange) *Error {
 		return nil
 	}
 	if link.State == extension.MirrorPromoted && linkState != extension.MirrorPromoted {
-		return errorf(ErrInvalidRequest, "the link %s is promoted; `stele mirror demote %[1]s` undoes that, and "+
-			"after a failback `stele mirror reverse %[1]s` makes it follow again", link.Name)
+		return errorf(ErrInvalidRequest, "the link %s is promoted; `stele mirror follow %[1]s` makes it follow again", link.Name)
 	}
 	o.setLinkState(link, linkState)
 	return nil
@@ -94,6 +93,9 @@ func (o *mirrorOp) changeTopic(
 	topic *metadata.Topic, state *metadata.MirroredTopic, target extension.MirrorTarget, change extension.MirrorChange,
 ) *Error {
 	action := change.Action
+	if action == extension.MirrorTruncate && state.Failure.Cause == extension.MirrorSourceRecreated {
+		return o.deleteSuperseded(topic) // the link then mirrors the new topic
+	}
 	next, err := stateAfter(topic, state, action)
 	switch {
 	case err != nil:
@@ -161,7 +163,7 @@ func stateAfter(
 	case resumes && current != extension.MirrorPromoted:
 		return extension.MirrorFollowing, nil
 	case resumes:
-		return "", errorf(ErrInvalidRequest, "topic %s is promoted; `stele mirror demote %s --topic %[1]s` undoes that",
+		return "", errorf(ErrInvalidRequest, "topic %s is promoted; `stele mirror follow %s --topic %[1]s` undoes that",
 			topic.Name, state.Link)
 	}
 	return "", errorf(ErrInvalidRequest, "cannot %s topic %s, whose state is %s", action, topic.Name, current)

@@ -252,7 +252,7 @@ func (o *op) undelete(req extension.Undelete) *Error {
 // findUndeletable is findDeleted for a topic that is to come back.
 func (o *op) findUndeletable(req extension.Undelete) (*metadata.DeletedTopic, *Error) {
 	t, err := o.findDeleted(req.Name, req.ID)
-	switch {
+	switch mirror := o.img.MirroredTopic(req.ID); {
 	case err != nil:
 		return nil, err
 	case len(t.Partitions) == 0:
@@ -262,7 +262,7 @@ func (o *op) findUndeletable(req extension.Undelete) (*metadata.DeletedTopic, *E
 	case kafka.OwnedByCluster(req.As), req.As == kafka.MetadataTopic:
 		// A coordinator would load the client's records as its state.
 		return nil, errorf(ErrInvalidTopic, "%s is the name of an internal topic; choose another name", req.As)
-	case req.As != "" && o.img.MirroredTopic(t.ID) != nil:
+	case req.As != "" && mirror != nil && !mirror.Failure.SourceIsGone():
 		return nil, errorf(ErrInvalidRequest, "topic %s was mirrored, so it must keep the name that it has at its source", t.Name)
 	}
 	return t, nil

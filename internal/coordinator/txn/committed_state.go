@@ -2,7 +2,7 @@ package txn
 
 import "github.com/stelelog/stele/internal/protocol/extension"
 
-// CommittedState returns the transactions that are in the state PrepareCommit as of the high watermark, for a restore
+// CommittedState returns the transactional IDs, and the transactions that are in the state PrepareCommit as of the high watermark, for a restore
 // point. The shard must be loaded.
 func (s *Shard) CommittedState() extension.CoordinatorState {
 	committing := map[string][]int64{}
@@ -17,5 +17,7 @@ func (s *Shard) CommittedState() extension.CoordinatorState {
 			}
 		}
 	}
-	return extension.CoordinatorState{Committing: committing}
+	state := extension.CoordinatorState{Committing: committing}
+	s.ids.CommittedKeys(func(id string) { state.TransactionalIDs = append(state.TransactionalIDs, id) })
+	return state
 }

@@ -135,6 +135,7 @@ const (
 	MirrorLagging        = "mirror-lagging"
 	MirrorIncomplete     = "mirror-incomplete"
 	MirrorRecordsMissing = "mirror-records-missing"
+	MirrorSourceEmptied  = "mirror-source-emptied"
 
 	MirrorPointImpaired       = "mirror-point-impaired"
 	MirrorPromotionUnfinished = "mirror-promotion-unfinished"
@@ -180,7 +181,7 @@ func Checks() []string {
 		HangingTransaction, DiskFilling, StoreMismatch, UploadLag, BackupOverdue,
 		MirrorWritesStopped,
 		MirrorPointImpaired, MirrorPromotionUnfinished,
-		MirrorFailed, MirrorStalled, MirrorLagging, MirrorIncomplete, MirrorRecordsMissing,
+		MirrorFailed, MirrorStalled, MirrorLagging, MirrorIncomplete, MirrorRecordsMissing, MirrorSourceEmptied,
 		ApplicationDelayed, ApplicationSilent, GroupStopped, PartitionsUnassigned,
 		GroupRebalancing, GroupBlocked, GroupStalled, GroupFallingBehind, RecordsSkipped, OffsetsReset,
 		RecordsExpired, RetentionRisk, RetentionWaiting, StreamsNotReady, WeakInternalTopic, Skew,

@@ -55,7 +55,7 @@ func (s *Snapshot) checkMirrors() (found []Finding) {
 	for _, link := range s.mirrorLinks() {
 		all := []Finding{
 			link.failed(), link.stalled(s.Now), link.lagging(), link.skipping(), link.missing(), link.impairedPoint(),
-			link.unfinishedPromotion(),
+			link.unfinishedPromotion(), link.emptiedSource(),
 		}
 		for _, f := range all {
 			if len(f.Evidence) > 0 {
@@ -87,8 +87,8 @@ func (s *Snapshot) stoppedWrites(h extension.HandoverStatus) Finding {
 func (l mirrorLink) failed() Finding {
 	f := Finding{
 		Check: MirrorFailed, Severity: Critical,
-		Advice: "the mirrored records are kept, and nothing more is copied; promote the topic with --force --keep-all to " +
-			"keep them, or resume it with --truncate to follow the source",
+		Advice: fmt.Sprintf("the mirrored records are kept, and nothing more is copied; if this cluster has the right records, "+
+			"promote the topic with --force --keep-all; if the source has them, run `stele mirror follow %s`", operand(l.Name)),
 	}
 	for _, t := range l.topics {
 		if t.Failure != nil && !t.Kept() {
@@ -96,6 +96,31 @@ func (l mirrorLink) failed() Finding {
 		}
 	}
 	f.Summary = fmt.Sprintf("the link %s has stopped mirroring %s", l.Name, humanize.Plural(len(f.Evidence), "topic"))
+	return f
+}
+
+// emptiedSource reports a source that responds without most of its topics. One deleted topic of many is no fault.
+func (l mirrorLink) emptiedSource() Finding {
+	gone := 0
+	for _, t := range l.topics {
+		if t.Failure.SourceIsGone() {
+			gone++
+		}
+	}
+	f := Finding{
+		Check: MirrorSourceEmptied, Severity: Critical,
+		Advice: fmt.Sprintf("if the source was rebuilt, move the applications here with `stele mirror promote %s --force`, and then "+
+			"run `stele mirror follow` at the source; if the topics were deleted on purpose, delete them here too", operand(l.Name)),
+	}
+	if l.Sync != nil && l.Sync.PromotedAndGone > 0 {
+		gone += l.Sync.PromotedAndGone
+		f.Severity = Warning
+		f.Advice = "run `stele mirror follow` at the source to copy the topics back, or delete this link if you no longer need the source"
+	}
+	f.Summary = fmt.Sprintf("the source of the link %s has lost its topics, so their records are only in this cluster", l.Name)
+	if 2*gone > len(l.topics) {
+		f.Evidence = []string{fmt.Sprintf("the source has responded without %d of the link's %s", gone, humanize.Plural(len(l.topics), "topic"))}
+	}
 	return f
 }
 

@@ -71,6 +71,13 @@ func TestMirrorFindingsSayWhatIsNotCopied(t *testing.T) {
 		"a missed range": {
 			func(_ *link, t *topic) { t.Missed = []extension.MissedRange{{From: 3, To: 7}} }, MirrorRecordsMissing, "offsets 3 to 6",
 		},
+		"a source that was rebuilt empty": {func(_ *link, t *topic) {
+			t.State, t.Failure = extension.MirrorFailed, &extension.MirrorFailure{Cause: extension.MirrorSourceDeleted}
+		}, MirrorSourceEmptied, "only in this cluster"},
+		"a source that was rebuilt empty after a promotion": {func(l *link, t *topic) {
+			promoted(-1)(l, t)
+			l.Sync = &extension.MirrorSync{PromotedAndGone: 1}
+		}, MirrorSourceEmptied, "only in this cluster"},
 		"a promotion whose source is gone": {promoted(-1), "", ""},
 		"a promotion that lost nothing":    {promoted(5), "", ""},
 		"a promotion that lost records":    {promoted(9), MirrorRecordsMissing, "offsets 5 to 8"},

@@ -100,6 +100,11 @@ var (
 		Doc:         "Lists the topics that can be undeleted.",
 		OnResources: "Each topic needs DESCRIBE on its name.",
 	})
+	ReadDiscarded = declare[extension.DiscardedRead, []byte](Spec{
+		Name: "ReadDiscarded", To: Broker, OnCluster: alter, MaxBytes: large,
+		Doc:         "Returns record batches that a truncation has removed from the broker's log.",
+		OnResources: "READ on the topic.",
+	})
 	ForecastDeletion = declare[[]string, map[string]string](Spec{
 		Name: "ForecastDeletion", To: Broker, MaxBytes: large,
 		Doc:         "Returns, by topic, why the broker would not keep its records if these topics were deleted now.",

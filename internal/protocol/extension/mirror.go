@@ -186,6 +186,8 @@ type MirrorSync struct {
 	Omissions []string `json:"omissions,omitempty"`
 	// Groups counts the groups whose offsets follow the source's.
 	Groups int `json:"groups"`
+	// PromotedAndGone counts the promoted topics that the source no longer has.
+	PromotedAndGone int `json:"promotedTopicsGone,omitempty"`
 }
 
 // MirrorProblem is something at the source that a link has selected and does not copy.

@@ -21,7 +21,7 @@ const (
 const (
 	MirrorPause  MirrorAction = "pause"
 	MirrorResume MirrorAction = "resume"
-	// MirrorTruncate is MirrorResume, except that failed topics rewind first.
+	// MirrorTruncate is MirrorResume, except that failed topics rewind first. A topic that the source has created again is deleted.
 	MirrorTruncate MirrorAction = "truncate"
 	// MirrorPromote is a planned promotion, for which the client has done the checks.
 	MirrorPromote MirrorAction = "promote"

@@ -30,6 +30,11 @@ type PointTopic struct {
 	Committing []int64 `json:"committingProducers,omitempty"`
 	// StateEpoch is that of the topic's mirror when the link asked for the point, or 0. The source does not set it.
 	StateEpoch int32 `json:"stateEpoch,omitempty"`
+	// Ties is equal for the topics that must go back to the same instant. It is the name of one of their applications, or "" for
+	// all topics whose ties are unknown.
+	Ties string `json:"ties,omitempty"`
+	// Time is 0, unless a StoredPoint has the topic as of a later instant than its own Time. The source does not set it.
+	Time int64 `json:"timestamp,omitempty"`
 }
 
 // Position returns the position of a partition. A partition that was added after the point counts as empty.
@@ -77,6 +82,8 @@ type SourcePointStep struct {
 	Action  PointAction `json:"action"`
 	// Needs comes with PreparePoint, and combines the needs of all links.
 	Needs []PointNeed `json:"needs,omitempty"`
+	// WaitMs is as in PointStep.
+	WaitMs int64 `json:"waitMs,omitempty"`
 }
 
 // SourcePointPart is the response to a SourcePointStep. It is empty except for ReleasePoint.
@@ -104,6 +111,9 @@ type CoordinatorState struct {
 	Pending []PendingOffset `json:"pending,omitempty"`
 	// Committing has, by topic name, the producers whose open transaction is decided to commit.
 	Committing map[string][]int64 `json:"committingProducers,omitempty"`
+	// TransactionalIDs stays in the broker, which only reports whether one of these IDs belongs to no declared application.
+	TransactionalIDs []string `json:"-"`
+	HasUndeclaredIDs bool     `json:"undeclaredIds,omitempty"`
 }
 
 // PendingOffset is an offset in an open transaction.

@@ -26,6 +26,8 @@ type PointStep struct {
 	Action  PointAction `json:"action"`
 	// RecoveryPoint is TierBroker.RecoveryPoint of the sender.
 	RecoveryPoint int64 `json:"recoveryPoint"`
+	// WaitMs is the longest time for which the sender waits for all brokers to hold.
+	WaitMs int64 `json:"waitMs,omitempty"`
 }
 
 // PointStepResult is the response to a PointStep.

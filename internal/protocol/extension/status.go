@@ -190,6 +190,16 @@ type Discarded struct {
 	Location string `json:"location"`
 }
 
+// DiscardedRead asks a broker for a part of the records that are Discarded on its disks.
+type DiscardedRead struct {
+	Topic    string `json:"topic"`
+	Location string `json:"location"`
+	// Position counts the bytes of all segment files in Location, in the order of their offsets. The response has at most Bytes,
+	// and ends with a file. It is empty after the last file.
+	Position int64 `json:"position"`
+	Bytes    int   `json:"bytes"`
+}
+
 // Certificate is a certificate in the key store or trust store of a listener.
 type Certificate struct {
 	Listener string    `json:"listener"`

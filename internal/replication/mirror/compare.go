@@ -116,6 +116,23 @@ func checkOffsets(records []byte, from, highWatermark int64) error {
 	return nil
 }
 
+// checkFormat returns an error if records have a message set of a format before record batches (KIP-98). Kafka stores those until
+// 4.0 in a topic whose message.format.version is below 0.11.
+func checkFormat(records []byte) error {
+	const atMagic = 16 // in every format
+	for b, err := range record.Batches(records) {
+		if err == nil {
+			records = records[len(b):]
+		} else if magic := records[atMagic]; magic < record.Magic {
+			return fmt.Errorf("the source has records in Kafka's old message format v%d, first at offset %d, and a mirror needs format "+
+				"v2; at the source, raise the topic's message.format.version to 0.11 or later, and delete the older records or let "+
+				"them expire; to keep those records, first copy them to another topic with a consumer and a producer",
+				magic, record.Batch(records).BaseOffset())
+		}
+	}
+	return nil
+}
+
 // lacksOffsets reports whether compaction has removed a record between the offset from and the end of records.
 func lacksOffsets(records []byte, from int64) bool {
 	for b, err := range record.Batches(records) {

@@ -380,6 +380,17 @@ func TestARecreatedTopicStopsThePartitionUnlessOnlyAStaleBrokerSaysSo(t *testing
 	})
 }
 
+func TestTheErrorAboutAnOldMessageFormatNamesItAndSaysWhatToDo(t *testing.T) {
+	run(t, func(w *world) {
+		const atMagic = 16
+		w.source.writeTo(10, "a")
+		w.source.edit(func() { w.source.batches[0][atMagic] = 1 })
+		w.mirror()
+		w.wantError("old message format v1, first at offset 0")
+		w.wantError("message.format.version")
+	})
+}
+
 func TestABatchWhoseEpochIsNotBelowTheMirrorsWaitsForAHigherOne(t *testing.T) {
 	run(t, func(w *world) {
 		w.source.writeTo(10, "a")

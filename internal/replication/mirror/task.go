@@ -251,6 +251,9 @@ func (t *task) applyFetched(fetched *kmsg.FetchResponseTopicPartition, now time.
 		return err
 	}
 	records := fetched.RecordBatches
+	if err := checkFormat(records); err != nil {
+		return err
+	}
 	if err := checkOffsets(records, t.fetchOffset, fetched.HighWatermark); err != nil {
 		return err
 	}

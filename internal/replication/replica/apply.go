@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -548,6 +549,11 @@ func (m *Manager) setGrace(img *metadata.Image) {
 
 // Discarded returns the records that this broker's disks keep for the grace period, newest first.
 func (m *Manager) Discarded() []log.Discarded { return m.o.Dirs.Discarded() }
+
+// ReadDiscarded is log.Dirs.ReadDiscarded.
+func (m *Manager) ReadDiscarded(read extension.DiscardedRead) ([]byte, error) {
+	return m.o.Dirs.ReadDiscarded(read)
+}
 
 // CorruptLogStarts returns the paths of the log start offset checkpoints that were set aside as corrupt.
 func (m *Manager) CorruptLogStarts() []string { return m.o.Dirs.CorruptLogStarts() }

@@ -25,6 +25,7 @@ var brokerCalls = bySpec(
 	handleCall(call.Leaderless, (*brokerAPI).describeLeaderless),
 	handleCall(call.TierStatus, (*brokerAPI).describeTier),
 	handleCall(call.DeletedTopics, (*brokerAPI).describeDeletedTopics),
+	handleCall(call.ReadDiscarded, (*brokerAPI).readDiscarded),
 	handleCall(call.ForecastDeletion, (*brokerAPI).forecastDeletion),
 	handleCall(call.CopyOffsets, (*brokerAPI).copyOffsets),
 	handleCall(call.GroupsOfLink, (*brokerAPI).groupsOfLink),

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/twmb/franz-go/pkg/kerr"
 )
 
 // nodeStatus serves call.NodeStatus. Its details require DESCRIBE on the cluster.
@@ -151,4 +152,17 @@ func (a *brokerAPI) addDamageAndDiscarded(r *network.Request, status *extension.
 	all := append(losses, requested...)
 	status.Discarded = all[:min(len(all), extension.MaxListed)]
 	status.MoreDiscarded = len(all) - len(status.Discarded)
+}
+
+// readDiscarded serves call.ReadDiscarded. It requires ALTER on the cluster, because the records may be those of an earlier
+// topic of the same name.
+func (a *brokerAPI) readDiscarded(r *network.Request, read extension.DiscardedRead) ([]byte, error) {
+	if !authorizeTopic(r, security.Read, read.Topic) {
+		return nil, kerr.TopicAuthorizationFailed
+	}
+	data, err := a.Replicas.ReadDiscarded(read)
+	if err != nil {
+		return nil, &call.Error{Code: kerr.InvalidRequest, Message: err.Error()}
+	}
+	return data, nil
 }

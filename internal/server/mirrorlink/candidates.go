@@ -36,7 +36,7 @@ type candidate struct {
 func newCandidate(at time.Time, state extension.SourcePoint) *candidate {
 	c := &candidate{at: at, SourcePoint: state}
 	for _, t := range state.Topics {
-		c.bytes += len(t.Topic) + len(t.Lacking) + groupEntryBytes*(1+len(t.Partitions)+len(t.Committing))
+		c.bytes += len(t.Topic) + len(t.Lacking) + len(t.Ties) + groupEntryBytes*(1+len(t.Partitions)+len(t.Committing))
 	}
 	for _, g := range state.Groups {
 		c.bytes += len(g.Group) + groupEntryBytes

@@ -120,12 +120,13 @@ type round struct {
 	sorted []*sourceTopic
 
 	// The results.
-	err            error // why the source could not be used
-	listingTook    time.Duration
-	problems       []extension.MirrorProblem
-	omitted        omissions
-	activeGroups   []string
-	offsetsPending string
+	err             error // why the source could not be used
+	listingTook     time.Duration
+	problems        []extension.MirrorProblem
+	omitted         omissions
+	activeGroups    []string
+	promotedAndGone int
+	offsetsPending  string
 }
 
 func (l *link) runRound(ctx context.Context, toPromote []kafka.UUID) *round {
@@ -258,7 +259,7 @@ func (r *round) publish() {
 	}
 	r.sync.Store(&extension.MirrorSync{
 		LastContact: time.Now().UnixMilli(), Problems: r.problems, Omissions: r.omitted.lines(),
-		Groups: len(r.copiedGroups().atSource),
+		Groups: len(r.copiedGroups().atSource), PromotedAndGone: r.promotedAndGone,
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"reflect"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/chans"
@@ -172,12 +173,22 @@ func (f *pointFollower) check(ctx context.Context) {
 	switch {
 	case result.complete != nil:
 		f.stalled = 0
-		f.replace(extension.StoredPoint{SourcePoint: result.complete.SourcePoint}, result.complete.at)
+		// The mirrors may have deleted or compacted what the topics that are ahead would need for this candidate.
+		ahead := slices.DeleteFunc(slices.Clone(f.stored.Topics), func(topic extension.PointTopic) bool {
+			return topic.Time <= result.complete.at.UnixMilli()
+		})
+		point := withTopics(result.complete.SourcePoint, ahead, f.stored.Groups)
+		f.replace(extension.StoredPoint{SourcePoint: point}, result.complete.at)
 	case errors.Is(f.askErr, errNoPoints):
 		f.stalled = 0
 		f.replace(extension.StoredPoint{Absent: errNoPoints.Error(), NotOffered: true}, f.askedAt)
 	case f.stalled > giveUpAfter:
 		f.replace(extension.StoredPoint{Absent: "no restore point was completed for an hour"}, time.Now())
+	}
+	// The point of an earlier definition of the link may lack topics that are selected now.
+	if f.stored.Absent == "" && f.stored.ID != "" && f.stored.LinkEpoch == f.link.definition.Epoch {
+		point := f.queue.withLaterTopics(mirrors, f.stored.SourcePoint)
+		f.replace(extension.StoredPoint{SourcePoint: point}, time.UnixMilli(f.stored.Time))
 	}
 	f.distribute(ctx, mirrors, result.awaitsOnlySkips)
 	if err := cmp.Or(f.askErr, f.storeErr); err != nil {

@@ -73,7 +73,7 @@ func (s *survey) planTopic(topic *metadata.Topic, point *extension.StoredPoint) 
 		return none, fmt.Errorf("it has %d partitions, and %d at the restore point", topic.NumPartitions(), len(atPoint.Partitions))
 	}
 	planned := extension.PlannedTopic{
-		ID: topic.ID, Target: extension.PointTarget{Point: point.ID, Time: point.Time, Committing: atPoint.Committing},
+		ID: topic.ID, Target: extension.PointTarget{Point: point.ID, Time: max(point.Time, atPoint.Time), Committing: atPoint.Committing},
 	}
 	for partition := range topic.Partitions().All() {
 		log, isLed := s.logs[kafka.TopicIDPartition{TopicID: topic.ID, Partition: partition}]

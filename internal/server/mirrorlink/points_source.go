@@ -126,7 +126,7 @@ func (l *link) selectTopics(image *metadata.Image, state *extension.SourcePoint)
 		}
 	}
 	for i := range topics {
-		topics[i].StateEpoch = 0
+		topics[i].StateEpoch, topics[i].Time = 0, 0
 		if mirror := image.MirroredTopic(topics[i].ID); mirror != nil {
 			topics[i].StateEpoch = mirror.StateEpoch
 		}

@@ -33,15 +33,15 @@ func (r *round) syncTopics(ctx context.Context) {
 			if t != nil && t.leaderEpoch() < state.Promotion.LeaderEpoch {
 				promoted = append(promoted, t)
 			}
+			if t == nil {
+				r.promotedAndGone++
+			}
 		case t == nil:
 			if !r.isAbsenceExplained(topic.Name, state) {
 				missing = append(missing, topic)
 			}
 		case state.Copying():
 			following = append(following, t)
-		case state.Failure.SourceIsGone():
-			r.problem("topic", t.name, fmt.Sprintf("the source has this topic again; `stele mirror resume %s "+
-				"--topic %s` continues its mirror", r.definition.Name, t.name))
 		}
 	}
 	// Separately, because the controller rejects a whole report whose new topics exceed its memory.
@@ -96,6 +96,8 @@ func (r *round) newTopics(ctx context.Context) (topics []*sourceTopic) {
 		}
 		local, exists := r.image.Topic(t.name)
 		switch state := r.image.MirroredTopic(t.id); {
+		case r.state == extension.MirrorFollowing && r.wasRecovered(t):
+			topics = append(topics, t)
 		case r.definition.Owns(state):
 			// A topic that an operator has deleted here keeps its state, so that it is not created again. A failover
 			// would lose it, unless that has happened already.
@@ -118,7 +120,7 @@ func (r *round) newTopics(ctx context.Context) (topics []*sourceTopic) {
 			topics = append(topics, t)
 		case local.ID == t.id:
 			r.problem("topic", t.name, "this cluster has the topic already, and not from this link; if the source has "+
-				"promoted it, `stele mirror reverse` makes it follow, and otherwise leave it out with --topics")
+				"promoted it, `stele mirror follow` makes it follow, and otherwise leave it out with --topics")
 		case !r.definition.Owns(r.image.MirroredTopic(local.ID)):
 			r.problem("topic", t.name, "another topic with this name exists in this cluster, and is left as "+
 				"it is; delete it, or leave the name out with --topics")
@@ -127,6 +129,17 @@ func (r *round) newTopics(ctx context.Context) (topics []*sourceTopic) {
 		}
 	}
 	return topics
+}
+
+// wasRecovered reports whether an operator has brought a topic back at the source, so that it replaces whichever mirror has lost
+// its source. A topic that was only created again replaces nothing, because the deletion before may have been a mistake.
+func (r *round) wasRecovered(t *sourceTopic) bool {
+	state, namesake := r.image.MirroredTopic(t.id), r.image.MirrorNamed(r.definition, t.name)
+	if r.definition.Owns(state) {
+		return state.Failure.SourceIsGone() // it was undeleted
+	}
+	// A created topic starts in leader epoch 0, and a restored topic above MirrorEpochGap.
+	return namesake != nil && namesake.Failure.SourceIsGone() && t.leaderEpoch() >= metadata.MirrorEpochGap
 }
 
 // keptAtSource returns the IDs of the selected topics that this cluster lacks, and of which the source is itself only
@@ -174,8 +187,8 @@ func (r *round) differences(ctx context.Context, topics []*sourceTopic) (news []
 			n.Settings = changedSettings(stored, wanted)
 		}
 		existing, epochIsNear := 0, false
-		if local, exists := r.image.TopicByID(t.id); exists {
-			state := r.image.MirroredTopic(t.id)
+		state := r.image.MirroredTopic(t.id)
+		if local, exists := r.image.TopicByID(t.id); exists && state != nil && !state.Failure.SourceIsGone() {
 			n.StateEpoch = state.StateEpoch
 			holdIsOver := time.Since(time.UnixMilli(state.CompactionHeldSince)) > metadata.MirrorCompactionHold
 			n.CompactionConfirmed = state.HoldsCompaction() && holdIsOver && settingsKnown && len(n.Settings) == 0

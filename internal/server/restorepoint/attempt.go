@@ -19,11 +19,6 @@ import (
 )
 
 const (
-	// holdLimit is the longest delay that a point adds to a write. Each broker enforces it by itself.
-	holdLimit = 40 * time.Millisecond
-	// holdWait is how long the taker waits for all brokers to hold. It then releases the brokers that do hold, before
-	// their limit, so that a slow broker costs the point only its own partitions.
-	holdWait = 30 * time.Millisecond
 	// prepareTimeout includes connecting. A broker that exceeds it is left out before any other broker holds.
 	prepareTimeout = 2 * time.Second
 	stepTimeout    = 10 * time.Second
@@ -34,6 +29,8 @@ type attempt struct {
 	*Service
 	id      string
 	members []*member
+	// wait is how long the attempt waits for the holds.
+	wait time.Duration
 
 	// The following are set by capture. instant is when all members that have held were holding.
 	instant time.Time
@@ -42,6 +39,8 @@ type attempt struct {
 	point *tier.Point
 	// metadataDoubt says why the metadata may have been different at the instant, or is empty.
 	metadataDoubt string
+	// mirrors has each mirror as it is in the restore point of its link.
+	mirrors map[kafka.UUID]extension.PointTopic
 }
 
 // member is what the taker knows about one broker in an attempt.
@@ -67,7 +66,7 @@ func positionsIn(result extension.PointStepResult) positions {
 }
 
 func (s *Service) newAttempt() *attempt {
-	a := &attempt{Service: s, id: rand.Text()}
+	a := &attempt{Service: s, id: rand.Text(), wait: waitAfter(s.slowest)}
 	for id, broker := range s.o.Image().Brokers().All() {
 		if !broker.Fenced {
 			a.members = append(a.members, &member{id: id})
@@ -87,7 +86,7 @@ func (a *attempt) send(ctx context.Context, m *member, action extension.PointAct
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	step := extension.PointStep{Attempt: a.id, Action: action, RecoveryPoint: a.Status().RecoveryPoint}
+	step := extension.PointStep{Attempt: a.id, Action: action, RecoveryPoint: a.Status().RecoveryPoint, WaitMs: a.wait.Milliseconds()}
 	if m.id == a.o.BrokerID {
 		result, m.failure = a.Step(ctx, step)
 	} else {
@@ -127,6 +126,8 @@ func (a *attempt) capture(ctx context.Context) error {
 	var timestamp time.Time
 	var atInstant *metadata.Image
 	a.holdAll(ctx, func() { a.instant, timestamp, atInstant = time.Now(), a.o.Now(), a.o.Image() })
+	// The brokers have kept what the links' points need, up to the points that are stored now.
+	mirrored := a.readLinkPoints(atInstant)
 
 	// A broker that has not heard of its successor reports a high watermark that the successor has long passed. The
 	// taker's own metadata may be just as old, so only the controller can tell.
@@ -142,11 +143,56 @@ func (a *attempt) capture(ctx context.Context) error {
 	if a.o.Credentials {
 		a.point.Metadata.FirstCredentials = a.o.FirstCredentials
 	}
+	a.point.Mirrored = mirrored
 	a.point.Time = timestamp.UnixMilli()
 	a.point.IntervalMs = a.interval().Milliseconds()
 	a.checkNewPartitions(atInstant)
 	a.omitDownloadingCopies()
 	return nil
+}
+
+// readLinkPoints sets mirrors, and returns tier.Point.Mirrored. A link copies each partition separately, so the high watermarks
+// of mirrors are no state that their source ever had.
+func (a *attempt) readLinkPoints(img *metadata.Image) (mirrored []extension.SourcePoint) {
+	a.mirrors = map[kafka.UUID]extension.PointTopic{}
+	for name, link := range img.MirrorLinks().All() {
+		stored := a.o.LinkPoint(name)
+		var used extension.SourcePoint
+		for topic, state := range img.TopicsOf(link) {
+			// A topic that the source no longer has is in none of its points, and no longer changes.
+			if !state.ReadOnly() || state.Failure.SourceIsGone() || !a.backsUp() {
+				continue
+			}
+			atPoint := img.TopicAtPoint(state, stored)
+			a.mirrors[topic.ID] = atPoint
+			if atPoint.Lacking == "" {
+				used.Topics = append(used.Topics, extension.PointTopic{Topic: topic.Name, ID: topic.ID, Committing: atPoint.Committing})
+				used.Groups = stored.Groups
+			}
+		}
+		if len(used.Topics) > 0 {
+			mirrored = append(mirrored, used)
+		}
+	}
+	return mirrored
+}
+
+// atLinkPoint returns the position of a partition that the backup restores, given the captured position. It returns why the
+// result is no state of the source, or "".
+func (a *attempt) atLinkPoint(id kafka.TopicIDPartition, captured tier.Position) (_ tier.Position, problem string) {
+	topic, isMirror := a.mirrors[id.TopicID]
+	atPoint := topic.Position(id.Partition)
+	switch {
+	case !isMirror:
+		return captured, ""
+	case topic.Lacking != "":
+		return captured, topic.Lacking
+	case atPoint.End > captured.End:
+		return captured, "the link has just completed a later restore point"
+	case atPoint.End <= captured.Start:
+		return tier.Position{Start: atPoint.End, End: atPoint.End, LastEpoch: -1}, ""
+	}
+	return tier.Position{Start: captured.Start, End: atPoint.End, LastEpoch: atPoint.LastEpoch}, ""
 }
 
 func (a *attempt) currentImage(ctx context.Context) (*metadata.Image, error) {
@@ -216,41 +262,11 @@ func (a *attempt) omitDownloadingCopies() {
 // holdAll makes the members hold, calls atInstant, and releases them.
 func (a *attempt) holdAll(ctx context.Context, atInstant func()) {
 	hold := func(m *member) { a.send(ctx, m, extension.HoldPoint) }
-	holdTogether(a.members, hold, atInstant, func(m *member, inTime bool) {
+	a.slowest = holdTogether(a.members, a.wait, hold, atInstant, func(m *member, inTime bool) {
 		result := a.send(ctx, m, extension.ReleasePoint)
 		m.held = inTime && result.Held
 		m.captured = positionsIn(result)
 	})
-}
-
-// holdTogether calls hold for all members concurrently, then atInstant, and then release for all members. inTime says
-// whether the member's hold has returned before atInstant. If the hold has also lasted until the release, the member was
-// holding at the instant. No clocks are compared.
-func holdTogether[M comparable](members []M, hold func(M), atInstant func(), release func(m M, inTime bool)) {
-	responded := make(chan M, len(members))
-	passed := make(chan struct{})
-	inTime := map[M]bool{} // it no longer changes once passed is closed
-	var calls sync.WaitGroup
-	defer calls.Wait()
-	for _, m := range members {
-		calls.Go(func() {
-			hold(m)
-			responded <- m
-			<-passed
-			release(m, inTime[m])
-		})
-	}
-	deadline := time.After(holdWait)
-	for expired := false; !expired && len(inTime) < len(members); {
-		select {
-		case m := <-responded:
-			inTime[m] = true
-		case <-deadline:
-			expired = true
-		}
-	}
-	atInstant()
-	close(passed)
 }
 
 // upload waits until the brokers have uploaded the records of their positions, for about limit at most.
@@ -323,12 +339,15 @@ func (a *attempt) addPosition(point *tier.Point, topic string, id kafka.TopicIDP
 	case leader.uploaded != nil && !uploaded:
 		return fmt.Sprintf("broker %d has not uploaded %s", leader.id, name)
 	}
-	point.SetPosition(id, tier.Position{Start: position.Start, End: position.End, LastEpoch: position.LastEpoch})
+	restored, mirrorProblem := a.atLinkPoint(id, tier.Position{Start: position.Start, End: position.End, LastEpoch: position.LastEpoch})
+	point.SetPosition(id, restored)
 	switch {
 	case point.WithoutBackup:
 		return "" // no broker has held, and no common instant is promised
+	case mirrorProblem != "":
+		return fmt.Sprintf("the mirror %s has no state of its source at one instant: %s", name, mirrorProblem)
 	case !leader.held:
-		return fmt.Sprintf("broker %d does not respond within %s", leader.id, holdWait)
+		return fmt.Sprintf("broker %d does not respond within %s", leader.id, a.wait)
 	}
 	return a.metadataDoubt
 }

@@ -13,7 +13,7 @@
 //   - A partition counts as exact in a point only if its leader was holding at the point's instant, and still led it in
 //     the same leader epoch in metadata that was read after the instant.
 //   - A point is stored only after the records up to all its positions.
-//   - No hold lasts longer than holdLimit, whatever the other brokers do.
+//   - No hold lasts longer than holdLimit allows, whatever the other brokers do.
 //
 // # Locks
 //

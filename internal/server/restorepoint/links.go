@@ -42,6 +42,8 @@ type LinkOptions struct {
 type LinkService struct {
 	o         LinkOptions
 	requested chan struct{} // signals that next is set
+	// slowest is the latest result of holdTogether. It belongs to the goroutine of Run.
+	slowest time.Duration
 
 	mu    sync.Mutex
 	next  *sharedPoint // nil unless a link waits for an attempt that has not begun
@@ -79,7 +81,8 @@ func (s *LinkService) Run(ctx context.Context) {
 		shared, needs := s.takeRequests()
 		shared.point, shared.err = s.attempt(ctx, needs)
 		close(shared.done)
-		chans.Sleep(ctx, linkPause)
+		// Between distant brokers a hold is long, and must still take only a tenth of the time.
+		chans.Sleep(ctx, max(linkPause, 10*s.slowest))
 	}
 }
 

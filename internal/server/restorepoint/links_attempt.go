@@ -38,7 +38,7 @@ func (s *LinkService) attempt(ctx context.Context, needs []extension.PointNeed) 
 			at.members = append(at.members, &linkMember{id: id})
 		}
 	}
-	id := rand.Text()
+	id, wait := rand.Text(), waitAfter(s.slowest)
 	var preparing sync.WaitGroup
 	for _, m := range at.members {
 		preparing.Go(func() {
@@ -47,12 +47,12 @@ func (s *LinkService) attempt(ctx context.Context, needs []extension.PointNeed) 
 	}
 	preparing.Wait()
 	hold := func(m *linkMember) {
-		s.send(ctx, m, extension.SourcePointStep{Attempt: id, Action: extension.HoldPoint})
+		s.send(ctx, m, extension.SourcePointStep{Attempt: id, Action: extension.HoldPoint, WaitMs: wait.Milliseconds()})
 	}
 	release := func(m *linkMember, inTime bool) {
 		m.note(s.send(ctx, m, extension.SourcePointStep{Attempt: id, Action: extension.ReleasePoint}), inTime)
 	}
-	holdTogether(at.members, hold, func() {}, release)
+	s.slowest = holdTogether(at.members, wait, hold, func() {}, release)
 
 	// As for a backup, only the controller can tell whether the brokers that have reported were still the leaders.
 	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
@@ -81,7 +81,7 @@ func (s *LinkService) send(ctx context.Context, m *linkMember, step extension.So
 // note takes over the response to extension.ReleasePoint.
 func (m *linkMember) note(part extension.SourcePointPart, inTime bool) {
 	if !inTime || !part.Held {
-		m.failure = cmp.Or(m.failure, fmt.Errorf("it does not respond within %s", holdWait))
+		m.failure = cmp.Or(m.failure, errors.New("it does not respond in time"))
 		return
 	}
 	m.held = make(map[kafka.TopicIDPartition]*extension.HeldPartition, len(part.Partitions))
@@ -135,6 +135,9 @@ func (at *instant) point() (point extension.SourcePoint, _ error) {
 		point.Topics = append(point.Topics, described)
 	}
 	slices.SortFunc(point.Topics, func(a, b extension.PointTopic) int { return a.ID.Compare(b.ID) })
+	if !coordinators.HasUndeclaredIDs {
+		setTies(&point, at.after.Applications())
+	}
 	return point, nil
 }
 
@@ -173,6 +176,7 @@ func (at *instant) coordinators() (extension.CoordinatorState, error) {
 			}
 			all.Groups = append(all.Groups, held.Coordinator.Groups...)
 			all.Pending = append(all.Pending, held.Coordinator.Pending...)
+			all.HasUndeclaredIDs = all.HasUndeclaredIDs || held.Coordinator.HasUndeclaredIDs
 			for topic, producers := range held.Coordinator.Committing {
 				all.Committing[topic] = append(all.Committing[topic], producers...)
 			}

@@ -42,12 +42,12 @@ func (s *LinkService) Step(ctx context.Context, step extension.SourcePointStep) 
 	case own == nil:
 		return none, errAbandoned
 	case step.Action == extension.HoldPoint:
-		own.hold = s.o.Replicas.Hold(holdLimit)
+		own.hold = s.o.Replicas.Hold(holdLimit(step.WaitMs))
 		own.notePositions()
 		s.expect(own, extension.ReleasePoint)
 		return none, nil
 	}
-	return own.release(ctx), nil
+	return own.release(ctx, s.o.Image().Applications()), nil
 }
 
 // expect makes a part wait for its next step.
@@ -94,7 +94,7 @@ func (own *linkPart) notePositions() {
 	}
 }
 
-func (own *linkPart) release(ctx context.Context) extension.SourcePointPart {
+func (own *linkPart) release(ctx context.Context, declared extension.Applications) extension.SourcePointPart {
 	if !own.hold.Release() {
 		return extension.SourcePointPart{}
 	}
@@ -112,6 +112,9 @@ func (own *linkPart) release(ctx context.Context) extension.SourcePointPart {
 		if leader.snapshot != nil {
 			// One shard at a time, so that clients do not wait behind all of them.
 			held.Coordinator = leader.snapshot.State(ctx)
+		}
+		if state := held.Coordinator; state != nil {
+			state.HasUndeclaredIDs = hasUndeclaredID(state.TransactionalIDs, declared)
 		}
 		result.Partitions = append(result.Partitions, held)
 	}

@@ -80,7 +80,7 @@ func (p *participant) step(ctx context.Context, step extension.PointStep) (none 
 	}
 	switch step.Action {
 	case extension.HoldPoint:
-		p.hold(own)
+		p.hold(own, holdLimit(step.WaitMs))
 	case extension.ReleasePoint:
 		return p.release(own), nil
 	case extension.UploadPoint:
@@ -151,11 +151,11 @@ func captureAll(partitions []*tier.Partition) []capture {
 	return captures
 }
 
-func (p *participant) hold(own *part) {
+func (p *participant) hold(own *part, limit time.Duration) {
 	var hold *replica.Hold
 	// Without backup, the tiered topics are uploaded only by whole segments, so a hold would delay writes for nothing.
 	if p.tier.Settings().BackupInterval > 0 {
-		hold = p.replicas.Hold(holdLimit)
+		hold = p.replicas.Hold(limit)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -28,6 +28,8 @@ type Options struct {
 	CurrentImage func(context.Context) (*metadata.Image, error)
 	// Send calls Service.Step on another broker.
 	Send func(ctx context.Context, broker int32, step extension.PointStep) (extension.PointStepResult, error)
+	// LinkPoint returns the restore point of one of this cluster's links, or nil. Only a cluster with mirrors needs it.
+	LinkPoint func(link string) *extension.StoredPoint
 	// IntervalWithoutBackup is remote.log.storage.snapshot.interval.ms.
 	IntervalWithoutBackup time.Duration
 	// Credentials includes SCRAM credentials and sensitive settings in the points.
@@ -45,6 +47,8 @@ type Service struct {
 	o           Options
 	participant participant
 	requested   chan struct{} // signals a new request
+	// slowest is the latest result of holdTogether. It belongs to the goroutine of Run.
+	slowest time.Duration
 
 	mu            sync.Mutex
 	request       *request // nil unless a request awaits its answer

@@ -202,8 +202,8 @@ func TestHungBrokerDelaysNoWriteBeyondTheHoldLimit(t *testing.T) {
 		topic  string
 		want   time.Duration
 	}{
-		{extension.PreparePoint, "t", 0}, {extension.HoldPoint, "t", holdWait},
-		{extension.ReleasePoint, "u", holdLimit}, // broker 2 sees a taker that hangs
+		{extension.PreparePoint, "t", 0}, {extension.HoldPoint, "t", minHoldWait},
+		{extension.ReleasePoint, "u", holdLimit(0)}, // broker 2 sees a taker that hangs
 	} {
 		t.Run(string(step.action), func(t *testing.T) {
 			run(t, func(t *testing.T, c *cluster) {
@@ -227,8 +227,8 @@ func TestIncompletePointNamesWhatItLacksAndProtectsTheRest(t *testing.T) {
 		want, obstacle string
 	}{
 		"a broker hangs":          {delay(extension.PreparePoint, time.Hour), "t=1 u~0", "broker 2 does not take part"},
-		"a broker holds late":     {delay(extension.HoldPoint, holdWait+1), "t=1 u~1", "broker 2 does not respond within 30ms"},
-		"a hold expires":          {delay(extension.ReleasePoint, holdLimit+1), "t=1 u~1", "broker 2 does not respond within 30ms"},
+		"a broker holds late":     {delay(extension.HoldPoint, maxHoldWait), "t=1 u~1", "broker 2 does not respond within 30ms"},
+		"a hold expires":          {delay(extension.ReleasePoint, holdLimit(0)+1), "t=1 u~1", "broker 2 does not respond within 30ms"},
 		"an upload fails":         {func(c *cluster) { c.StoreDownFor(2) }, "t=1 u~0", "broker 2 has not uploaded u-0"},
 		"a partition is offline":  {func(c *cluster) { c.apply(c.Election(-1, metadata.Recovered)) }, "t~0 u=1", "t-0 has no leader"},
 		"a leader was deposed":    {func(c *cluster) { c.commitUnnoticed(c.Election(2, metadata.Recovered)) }, "t~1 u=1", "not ready"},

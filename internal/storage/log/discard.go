@@ -3,9 +3,11 @@ package log
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -285,6 +287,40 @@ func (ld *logDir) addDiscarded(note Discarded) {
 func (d *Dirs) Discarded() []Discarded {
 	isEmptyLog := func(note Discarded) bool { return note.Restorable != nil && note.Bytes == 0 }
 	return slices.DeleteFunc(d.notes(), isEmptyLog)
+}
+
+// maxDiscardedRead bounds the memory of ReadDiscarded. No command decodes a larger batch.
+const maxDiscardedRead = 32 << 20
+
+// ReadDiscarded returns a part of the segment files of one result of Discarded.
+func (d *Dirs) ReadDiscarded(read extension.DiscardedRead) ([]byte, error) {
+	isAskedFor := func(note Discarded) bool { return note.Dir == read.Location && note.Topic == read.Topic }
+	if !slices.ContainsFunc(d.notes(), isAskedFor) || read.Position < 0 || read.Bytes < 0 {
+		return nil, fmt.Errorf("the broker no longer keeps records of %.249s in %.1000s", read.Topic, read.Location)
+	}
+	names, err := segment.ListFiles(d.o.FS, read.Location)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range slices.DeleteFunc(names, func(name string) bool { return filepath.Ext(name) != ".log" }) {
+		path := filepath.Join(read.Location, name)
+		info, err := d.o.FS.Stat(path)
+		if err != nil {
+			return nil, err
+		}
+		if read.Position >= info.Size() {
+			read.Position -= info.Size()
+			continue
+		}
+		file, err := d.o.FS.OpenFile(path, os.O_RDONLY, 0)
+		if err != nil {
+			return nil, err
+		}
+		data := make([]byte, min(info.Size()-read.Position, int64(read.Bytes), maxDiscardedRead))
+		_, err = file.ReadAt(data, read.Position)
+		return data, errors.Join(err, file.Close())
+	}
+	return nil, nil
 }
 
 // Reclaimable returns the bytes of discarded records that the directory at path deletes if it runs short of space.

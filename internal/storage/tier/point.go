@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // The restore points of a cluster are stored as:
@@ -57,6 +58,9 @@ type Point struct {
 	// Lacks has the partitions whose state at the instant is unknown, although backup applies to them. Such a partition
 	// has a position of another time, usually that of its last upload, or none. Without backup, the tiered partitions are here too.
 	Lacks []kafka.TopicIDPartition `json:"lacks,omitempty"`
+	// Mirrored has the topics whose positions are those of a link's restore point, and the groups and transactions of their
+	// source at that point. The coordinators of this cluster know no transactions of a mirror, and get its offsets later.
+	Mirrored []extension.SourcePoint `json:"mirrored,omitempty"`
 }
 
 // SetPosition adds the position of a partition.

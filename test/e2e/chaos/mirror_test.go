@@ -77,7 +77,7 @@ func TestFailoverAndFailback(t *testing.T) {
 		t.Fatalf("%d records were lost, want at least the 100 that were written while the link was cut", len(lost))
 	}
 
-	t.Log(primary.command([]string{"mirror", "reverse", "--yes", "site", "--source", strings.Join(standby.front.seeds, ",")}))
+	t.Log(primary.command([]string{"mirror", "follow", "--yes", "site", "--source", strings.Join(standby.front.seeds, ",")}))
 	primary.awaitMirror("the old source follows", func(topic mirror.MirroredTopic) bool {
 		return topic.State == extension.MirrorFollowing
 	})

@@ -71,7 +71,7 @@ func TestAForcedPromotionGoesBackToOneInstantAfterARestartWithoutTheSource(t *te
 	must(t, source.Kill(source.context(), 1))
 	must(t, destination.Restart(destination.context(), 1))
 
-	promoted := destination.force(mirror.ForceOptions{})
+	promoted := destination.force(mirror.ForceOptions{Exact: true})
 	want := mirror.UnmirroredRange{Topic: orders, From: 5, To: 8}
 	if promoted.PointTime == 0 || len(promoted.Discarded) != 1 || promoted.Discarded[0] != want {
 		t.Errorf("the promotion reports %+v, want a restore point and the discarded records %+v", promoted.ForcePlan, want)
@@ -96,11 +96,11 @@ func TestAnInterruptedForcedPromotionIsResumedAndAFailbackGetsNewPoints(t *testi
 	source, destination := ledgerFallsBehind(t, 2)
 	ctx, interrupt := context.WithCancel(destination.context())
 	defer interrupt()
-	_, err := mirror.ForcePromotion(ctx, destination.client, link, mirror.ForceOptions{Progress: func(int, int) { interrupt() }})
+	_, err := mirror.ForcePromotion(ctx, destination.client, link, mirror.ForceOptions{Exact: true, Progress: func(int, int) { interrupt() }})
 	if state := destination.status().Topics[0].State; err == nil || state != extension.MirrorPromoting {
 		t.Fatalf("got the error %v and the state %s, want an unfinished promotion", err, state)
 	}
-	destination.force(mirror.ForceOptions{})
+	destination.force(mirror.ForceOptions{Exact: true})
 	destination.write("new", 4)
 	destination.moveLeader()
 	destination.expectLog(values("old", 5), values("new", 4))

@@ -113,7 +113,7 @@ func (f *failover) force(ctx context.Context, c *kgo.Client) error {
 		ctx, interrupt = context.WithTimeout(ctx, f.between(0, pick(f.rng, 50*time.Millisecond, time.Second)))
 		defer interrupt()
 	}
-	result, err := adminmirror.ForcePromotion(ctx, c, linkName, adminmirror.ForceOptions{KeepAll: f.keepsAll})
+	result, err := adminmirror.ForcePromotion(ctx, c, linkName, adminmirror.ForceOptions{KeepAll: f.keepsAll, Exact: !f.keepsAll})
 	f.warned = f.warned || len(result.OtherGroups) > 0
 	if errors.Is(err, adminmirror.ErrNoRestorePoint) {
 		f.coverage.excuse(noRestorePoint)

@@ -1,0 +1,69 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// Followed is the result of Follow.
+type Followed struct {
+	// Reversed has the topics that the source has promoted. If there are any, nothing else has changed.
+	Reversed []ReversedTopic `json:"reversed,omitempty"`
+	MirrorDemoted
+	// Failed has the topics that had failed, and now give up what the source lacks.
+	Failed []extension.MirrorTopic `json:"failed,omitempty"`
+}
+
+// Follow makes topics mirrors of the source of spec again, by Reverse, Demote or a rewind. It creates or updates the link.
+// options are as for Demote. Repeating it succeeds. With dryRun it changes nothing.
+func Follow(ctx context.Context, client *kgo.Client, spec MirrorSpec, options PromoteOptions, dryRun bool) (f Followed, _ error) {
+	mirrors, err := Describe(ctx, client, extension.MirrorQuery{Link: spec.Name})
+	if err != nil {
+		return f, err
+	}
+	link, missing := mirrors.Link(spec.Name)
+	probe := extension.MirrorProbe{Link: spec.Name, Definition: spec.definition(link.SourceClusterID), Ends: true}
+	source, err := probeSource(ctx, admin.ViaBootstrap(client), probe)
+	if err != nil {
+		return f, err
+	}
+	if source.IsStele || missing != nil {
+		f.Reversed, err = reverse(ctx, client, spec, options.Topics, dryRun)
+		_, isStillSource := errors.AsType[notPromotedError](err)
+		if missing != nil || len(f.Reversed) > 0 || (err != nil && !isStillSource) {
+			return f, err
+		}
+	}
+	if !dryRun {
+		if err := Update(ctx, client, spec); err != nil {
+			return f, err
+		}
+	}
+	if f.MirrorDemoted, err = Demote(ctx, client, spec.Name, options, dryRun); err != nil {
+		return f, err
+	}
+	var stopped []string
+	for _, t := range mirrors.Topics {
+		isRequested := len(options.Topics) == 0 || slices.Contains(options.Topics, t.Topic)
+		hasFailed := t.Failure != nil && !t.Kept()
+		if isRequested && hasFailed {
+			f.Failed = append(f.Failed, t.MirrorTopic)
+		}
+		if isRequested && (hasFailed || t.State == extension.MirrorPaused || t.State == extension.MirrorPromoting) {
+			stopped = append(stopped, t.Topic)
+		}
+	}
+	if len(stopped) > 0 && !dryRun {
+		_, err = Resume(ctx, client, spec.Name, stopped, true)
+	}
+	if err == nil && link.State == extension.MirrorPaused && len(options.Topics) == 0 && !dryRun {
+		_, err = Resume(ctx, client, spec.Name, nil, false)
+	}
+	return f, err
+}
