@@ -123,8 +123,11 @@ func showFollowed(e *command.Env, link string, f mirror.Followed) error {
 	if e.Output == "json" {
 		return e.JSON(f)
 	}
-	e.PrintLine("The link %s follows the other cluster, again in %s. `stele mirror status %[1]s` shows the progress.", link,
-		humanize.Plural(len(f.Reversed)+len(f.Demoted)+len(f.Failed), "topic"))
+	if changed := len(f.Reversed) + len(f.Demoted) + len(f.Failed); changed > 0 {
+		e.PrintLine("The link %s mirrors %s again. `stele mirror status %[1]s` shows the progress.", link, humanize.Plural(changed, "topic"))
+	} else {
+		e.PrintLine("The link %s follows its source. `stele mirror status %[1]s` shows the progress.", link)
+	}
 	if f.ReopensSource {
 		e.PrintLine("The source accepts writes again.")
 	}
