@@ -188,7 +188,7 @@ func (b *business) failOver() {
 	b.swap()
 
 	b.standby.start()
-	b.standby.expect(0, "mirror reverse "+b.primary.name+" --standby --yes")
+	b.standby.expect(0, "mirror follow "+b.primary.name+" --standby --yes")
 	b.awaitBooks(b.standby)
 	b.purgeDiscarded(b.standby)
 }
