@@ -257,7 +257,7 @@ func (s *session) recordSettings() {
 	s.record("cluster features upgrade group.version=1 --dry-run")
 	s.record("cluster resume-retention --yes")
 	s.record("cluster admit-applications --yes")
-	s.record("tier resolve")
+	s.record("backup resolve")
 }
 
 func (s *session) recordSecurity() {

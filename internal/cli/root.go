@@ -134,7 +134,7 @@ func addCommands(e *command.Env, root *cobra.Command) {
 		access.NewTokenCommand(e), access.NewQuotaCommand(e))
 	addGroup("Back up, mirror and migrate", backup.NewCommand(e), mirror.NewCommand(e), migrate.NewCommand(e))
 	addGroup("Inspect and repair stored records",
-		logs.NewCommand(e), backup.NewTierCommand(e), topics.NewDiscardedCommand(e))
+		logs.NewCommand(e), topics.NewDiscardedCommand(e))
 	const setup = "Set up this tool"
 	addGroup(setup, profile.NewCommand(e))
 	root.SetHelpCommandGroupID(setup)
@@ -180,15 +180,11 @@ func markUsage(cmd *cobra.Command) {
 
 // likelyGuesses maps commands that a person may look for in the wrong group to the commands that exist.
 var likelyGuesses = map[string]string{
-	"backup repair":      "stele tier repair",
-	"backup resolve":     "stele tier resolve",
 	"cluster quorum":     "stele quorum status",
 	"cluster unregister": "stele broker remove",
 	"cluster voters":     "stele quorum",
 	"migrate backup":     "stele migrate archive-metadata",
-	"tier restore":       "stele backup restore",
-	"tier status":        "stele backup status",
-	"tier verify":        "stele backup verify",
+	"stele tier": "stele backup",
 }
 
 // wrongArguments describes missing or extra arguments in terms of the command's usage line.

@@ -304,8 +304,8 @@ func TestRestoreFromAnOutdatedManifestIncludesTheLaterObjects(t *testing.T) {
 	store, partition, firstManifest := lostWithTwoTopics(t)
 	n := startBackedUp(t, store)
 	n.must(os.WriteFile(filepath.Join(partition, "manifest"), firstManifest, 0o600))
-	n.expect("backup restore --yes --all", 1, "bad-0 cannot be restored", "stele tier repair bad --partition 0")
-	n.expect("tier repair --yes bad --partition 0", 0)
+	n.expect("backup restore --yes --all", 1, "bad-0 cannot be restored", "stele backup repair bad --partition 0")
+	n.expect("backup repair --yes bad --partition 0", 0)
 	n.expect("backup restore --yes --all", 0)
 	n.expectCommitted("bad", "a b c")
 	n.expectOffset("bad", 2)
@@ -317,8 +317,8 @@ func TestARestoreWithAHoleNamesItAndFails(t *testing.T) {
 	n := startBackedUp(t, store)
 	objects, err := filepath.Glob(filepath.Join(partition, "*.segment"))
 	n.must(errors.Join(err, os.Remove(objects[1])))
-	n.expect("backup restore --yes --all", 1, "bad-0 cannot be restored", "stele tier repair bad --partition 0")
-	n.expect("tier repair --yes bad --partition 0", 0, "1-1")
+	n.expect("backup restore --yes --all", 1, "bad-0 cannot be restored", "stele backup repair bad --partition 0")
+	n.expect("backup repair --yes bad --partition 0", 0, "1-1")
 	n.expect("backup restore --yes --all", 1, "bad-0 has a hole: the backup lacks offset 1", "nothing was changed")
 	n.expect("topic describe good", 1)
 
@@ -339,7 +339,7 @@ func failedRestore(t *testing.T) (n *tieredNode, store string, putBack func()) {
 	copy(corrupt[30:], "damage")
 	n.must(os.WriteFile(objects[1], corrupt, 0o600))
 	n.expect("backup restore --yes --all", 1, "bad-0 cannot be restored: offsets 1 to 1",
-		"stele tier repair bad --partition 0 --data")
+		"stele backup repair bad --partition 0 --data")
 	return n, store, func() { n.must(os.WriteFile(objects[1], intact, 0o600)) }
 }
 
@@ -354,7 +354,7 @@ func TestApplicationsWaitUntilAFailedRestoreIsCompleted(t *testing.T) {
 		altered[0].Err != nil {
 		t.Errorf("got %+v (%v), want AlterConfigs to succeed, and the restore to continue", altered, err)
 	}
-	n.await("tier repair --yes bad --partition 0 --data", 0, "1-1")
+	n.await("backup repair --yes bad --partition 0 --data", 0, "1-1")
 	n.expect("backup restore --yes --all", 1, "bad-0 has a hole")
 	n.await("backup restore --yes --all --accept-loss", 0, "store epoch 1")
 	n.expectCommitted("bad", "a c")
@@ -366,7 +366,7 @@ func TestACorruptObjectThatWasGivenUpDoesNotFillItsOwnHole(t *testing.T) {
 	partly, store, _ := failedRestore(t)
 	partly.Stop()
 	n := startBackedUp(t, store)
-	n.expect("tier repair --yes bad --partition 0 --data", 0, "1-1")
+	n.expect("backup repair --yes bad --partition 0 --data", 0, "1-1")
 	n.expect("backup restore --all --dry-run", 1, "bad-0 has a hole")
 }
 

@@ -22,8 +22,8 @@ func TestRepairHasTheLeaderUploadALostObjectAgain(t *testing.T) {
 			n.must(err)
 			n.must(os.Remove(objects[0]))
 
-			n.expect("backup verify plain", 1, "stele tier repair")
-			n.expect("tier repair plain --yes", 0, "gave up 0 offsets")
+			n.expect("backup verify plain", 1, "stele backup repair")
+			n.expect("backup repair plain --yes", 0, "gave up 0 offsets")
 			n.expect("backup verify plain --data", 0)
 			n.expect("backup restore plain --as copy --until second --yes", 0)
 			n.expectCommitted("copy", "a b")

@@ -323,11 +323,11 @@ func TestRestoreReportsADamagedPartitionAndSucceedsAfterItsRepair(t *testing.T) 
 
 			n := startTiered(t, store)
 			n.expect("backup restore --all --dry-run", 1, "orders-0 cannot be restored")
-			n.expect("backup restore --yes --all", 1, "stele tier repair orders --partition 0")
+			n.expect("backup restore --yes --all", 1, "stele backup repair orders --partition 0")
 			n.expect("topic describe other", 1)
-			n.expect("tier repair --yes orders --partition 1", 1, "no partition orders-1")
-			n.expect("tier repair orders --partition 0 --dry-run", 0, c.lost)
-			n.expect("tier repair --yes orders --partition 0", 0, c.lost)
+			n.expect("backup repair --yes orders --partition 1", 1, "no partition orders-1")
+			n.expect("backup repair orders --partition 0 --dry-run", 0, c.lost)
+			n.expect("backup repair --yes orders --partition 0", 0, c.lost)
 			n.expect("backup restore --yes --all --accept-loss", 0)
 			if r := n.send(n.client(), "d"); r.Offset != 2+extension.MinGap {
 				t.Errorf("the next record got offset %d", r.Offset)
@@ -365,7 +365,7 @@ func TestRepairRejectsANameThatSeveralTopicsHave(t *testing.T) {
 			n.must(os.WriteFile(manifests[0], []byte("corrupt"), 0o600))
 		}
 	}
-	n.await("tier repair orders --partition 0 --dry-run", 2, "--topic-id", first)
-	n.expect("tier repair --yes orders --partition 0 --topic-id unknown", 1, "no topic orders with the id unknown")
-	n.expect("tier repair --yes orders --partition 0 --topic-id="+first, 0, "orders 0 rebuilt")
+	n.await("backup repair orders --partition 0 --dry-run", 2, "--topic-id", first)
+	n.expect("backup repair --yes orders --partition 0 --topic-id unknown", 1, "no topic orders with the id unknown")
+	n.expect("backup repair --yes orders --partition 0 --topic-id="+first, 0, "orders 0 rebuilt")
 }

@@ -73,7 +73,7 @@ func (s *snapshot) checkRestore(block, warn reporter) {
 	}
 	if wasRestored {
 		warn("restored-cluster", "Kafka's controllers forget that this cluster has taken over its remote store, so uploads stop",
-			"run `stele tier resolve` if the cluster returns to Stele")
+			"run `stele backup resolve` if the cluster returns to Stele")
 	}
 }
 

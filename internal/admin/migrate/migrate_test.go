@@ -285,7 +285,7 @@ func TestAnUnfinishedRestoreBlocksTheWayBack(t *testing.T) {
 		Partitions: []extension.TierPartition{{Topic: "orders", RestoredFrom: [16]byte{1}}},
 	}}
 	r := s.report(Options{To: Kafka})
-	if !strings.Contains(fmt.Sprint(r.Blockers), "orders") || !strings.Contains(fmt.Sprint(r.Warnings), "tier resolve") {
+	if !strings.Contains(fmt.Sprint(r.Blockers), "orders") || !strings.Contains(fmt.Sprint(r.Warnings), "backup resolve") {
 		t.Errorf("got the blockers %+v and the warnings %+v, want the topic and the remote store", r.Blockers, r.Warnings)
 	}
 }

@@ -1,4 +1,4 @@
-// Package backup has the commands for the remote store: `stele backup` and `stele tier`. Some of them read the store
+// Package backup has the commands for the remote store, `stele backup`. Some of them read the store
 // directly, with the user's own credentials.
 package backup
 
@@ -31,18 +31,19 @@ import (
 func NewCommand(e *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "backup",
-		Short: "Show the state of the backup, verify it, and restore from it",
-		Long: `Show the state of the backup, verify it, and restore from it. The brokers write the backup continuously
+		Short: "Show the state of the backup, restore from it, and repair it",
+		Long: `Show the state of the backup, restore from it, and repair it. The brokers write the backup continuously
 to a remote store. Tiered topics are in the same store, so these commands cover them too.
 
-If the store is damaged or in conflict with the cluster, see stele tier.`,
+If you are not sure that the backup is the best way to get something back, run stele recover.`,
 		Example: `  stele backup status
   stele backup list
   stele backup create before-release-42
   stele backup verify orders
   stele backup restore --all --dry-run`,
 	}
-	cmd.AddCommand(newBackupStatus(e), newBackupList(e), newBackupCreate(e), newBackupVerify(e), newBackupRestore(e))
+	cmd.AddCommand(newBackupStatus(e), newBackupList(e), newBackupCreate(e), newBackupVerify(e), newBackupRestore(e),
+		newBackupRepair(e), newBackupResolve(e))
 	return cmd
 }
 
@@ -79,7 +80,7 @@ func showTierStatus(e *command.Env, status backup.TierStatus) error {
 	for _, p := range status.Problems {
 		id, state, advice := kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}, "damaged", "`stele doctor`"
 		if p.Conflict {
-			state, advice = "conflict", "`stele tier resolve`"
+			state, advice = "conflict", "`stele backup resolve`"
 		}
 		problems[id] = state
 		failures = append(failures, fmt.Sprintf("%s offsets %s: %s; see %s", id, command.OffsetRange(p.From, p.To),
@@ -442,7 +443,7 @@ func showVerified(e *command.Env, result verifiedStore) error {
 		e.PrintVerboseHint()
 	}
 	if len(problems) > 0 {
-		return fmt.Errorf("found %s in the store; `stele tier repair TOPIC` has the brokers upload what they "+
+		return fmt.Errorf("found %s in the store; `stele backup repair TOPIC` has the brokers upload what they "+
 			"still have, and asks before it gives up the rest", humanize.Plural(len(problems), "problem"))
 	}
 	return nil

@@ -110,9 +110,9 @@ func tierCases() []transcript.Case {
 		transcript.Of("backup verify", damage, func(e *command.Env) error { return showVerified(e, verified) }),
 		transcript.Of("backup restore --all --dry-run", damage,
 			func(e *command.Env) error { return showRestore(e, restored, restore.Options{}, true) }),
-		transcript.Of("tier repair big --dry-run", damage,
+		transcript.Of("backup repair big --dry-run", damage,
 			func(e *command.Env) error { return showRepaired(e, "big", repaired, true) }),
-		transcript.Of("tier resolve", "200 partitions were rolled back",
+		transcript.Of("backup resolve", "200 partitions were rolled back",
 			func(e *command.Env) error { return showResolution(e, conflict, "") }),
 	}
 }

@@ -110,7 +110,7 @@ func (s *Snapshot) checkApplicationsWaiting() []Finding {
 // checkSecondWriter reports another cluster that uses the remote store.
 func (s *Snapshot) checkSecondWriter() []Finding {
 	f := Finding{
-		Check: SecondWriter, Severity: Warning, Fix: "stele tier resolve",
+		Check: SecondWriter, Severity: Warning, Fix: "stele backup resolve",
 		Summary: "another cluster with this cluster's ID has tried to write to the remote store",
 		Advice:  "stop the other cluster, then decide whose records stay; this command shows the choice",
 	}
@@ -137,12 +137,12 @@ func (s *Snapshot) checkSecondWriter() []Finding {
 
 // checkRemoteLogs reports remote logs that conflict with a replica or cannot be read.
 func (s *Snapshot) checkRemoteLogs() (found []Finding) {
-	conflict := Finding{Check: RemoteConflict, Severity: Critical, Fix: "stele tier resolve"}
+	conflict := Finding{Check: RemoteConflict, Severity: Critical, Fix: "stele backup resolve"}
 	conflicting := map[string]bool{}
 	damage := Finding{
 		Check: RemoteDamaged, Severity: Critical, Fix: "stele backup verify",
 		Advice: "put the objects back from a copy or an earlier version; if a broker still has the records, make it " +
-			"the leader; otherwise give them up with `stele tier repair`",
+			"the leader; otherwise give them up with `stele backup repair`",
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Tier)) {
 		for _, p := range s.Tier[id].Problems {

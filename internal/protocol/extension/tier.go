@@ -50,6 +50,10 @@ type TierBroker struct {
 	// BackupIntervalMs is 0 if backup is off. Overdue is set if RecoveryPoint is older than that.
 	BackupIntervalMs int64 `json:"backupIntervalMs,omitempty"`
 	Overdue          bool  `json:"overdue,omitempty"`
+	// CheckedAt is when the broker last checked the contents of its partitions in the store, in Unix ms, or 0 if it never has.
+	// That check has read CheckedBytes.
+	CheckedAt    int64 `json:"checkedAt,omitempty"`
+	CheckedBytes int64 `json:"checkedBytes,omitempty"`
 }
 
 // TierPartition is a leader's view of a partition in the store. Unknown offsets and times are -1.

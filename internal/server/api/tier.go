@@ -71,7 +71,7 @@ func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.
 			p.Overdue = points.Overdue && (p.Error != "" || a.Points.IsLate(name))
 		}
 		// A hundred healthy partitions of the coordinators would hide the few topics of a small cluster.
-		// After a second writer any of them may be in conflict, and `stele tier resolve` must find it.
+		// After a second writer any of them may be in conflict, and `stele backup resolve` must find it.
 		isNotable := wanted[p.Topic] || lockedOut || p.Overdue || p.Error != ""
 		if isNotable || !kafka.OwnedByCluster(p.Topic) {
 			status.Partitions = append(status.Partitions, p)

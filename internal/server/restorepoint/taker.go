@@ -224,7 +224,7 @@ func (t *taker) planNext(instant time.Time, succeeded bool) {
 func (t *taker) noteStoredPoints() {
 	backedUpUntil := int64(-1)
 	for _, info := range slices.Backward(t.writer.Points()) {
-		// The points of an earlier store epoch may have a history that a restore or `stele tier resolve` has replaced.
+		// The points of an earlier store epoch may have a history that a restore or `stele backup resolve` has replaced.
 		if info.Incarnation == t.planned.storeEpoch && (info.Complete || !t.planned.backsUp) {
 			backedUpUntil = info.UnchangedUntil
 			break

@@ -350,7 +350,7 @@ func (w *worker) fillGap(next, before *Manifest, gap offsetRange, c log.Config, 
 		// lose records that the right store still has.
 		return nil, &Damage{From: max(last.From, before.MaxEnd), To: last.To, Object: manifestName, Cause: fmt.Sprintf(
 			"they are only in the remote tier, but %s is an outdated copy that never had them; check "+
-				"remote.log.storage.url, or give them up with `stele tier repair %s --partition %d --end-offset %d`",
+				"remote.log.storage.url, or give them up with `stele backup repair %s --partition %d --end-offset %d`",
 			w.m.bucket.Key(w.id, manifestName), w.topic, w.id.Partition, last.To)}
 	}
 	allLost := len(next.Pages) == 0 && len(next.Entries) == 1 && next.Entries[0].Lost()

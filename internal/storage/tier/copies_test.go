@@ -463,7 +463,7 @@ func TestDamageThatAnOutageHadHiddenIsLogged(t *testing.T) {
 		tiertest.Settle(time.Minute)
 		c.SetFault(nil)
 		tiertest.Settle(time.Minute)
-		c.ExpectEvent(1, "stele tier repair")
+		c.ExpectEvent(1, "stele backup repair")
 	})
 }
 

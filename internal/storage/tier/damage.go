@@ -143,13 +143,13 @@ func splitsBatch(v *log.View, offset int64) (split bool, err error) {
 }
 
 // recheckDamage tries again to repair what the manifest lists as damaged, and what readers have reported. An operator
-// may have put an object back or run `stele tier repair`.
+// may have put an object back or run `stele backup repair`.
 func (w *worker) recheckDamage() error {
 	suspects := slices.Concat(w.takeSuspects(), w.owned.Damaged)
 	if len(suspects) == 0 {
 		return nil
 	}
-	// `stele tier repair` replaces the manifest, and the damage may be gone from the new one.
+	// `stele backup repair` replaces the manifest, and the damage may be gone from the new one.
 	if err := w.checkStillOwned(); err != nil {
 		return err
 	}
@@ -162,7 +162,7 @@ func (w *worker) recheckDamage() error {
 	return w.repair(next, damage)
 }
 
-// noticeRepairs gives up the claim if `stele tier repair` has changed the manifest. The command leaves it to the leader to
+// noticeRepairs gives up the claim if `stele backup repair` has changed the manifest. The command leaves it to the leader to
 // upload the records that are still on its disk, which an idle leader would otherwise do only at its next object check.
 func (w *worker) noticeRepairs() error {
 	repairs := w.m.admission.current().repairs

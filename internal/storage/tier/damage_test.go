@@ -136,7 +136,7 @@ func TestRepairLetsAnEmptyLeaderContinue(t *testing.T) {
 				c.Elect(1)
 				tiertest.Settle(time.Minute)
 				c.ExpectNoLeader()
-				c.ExpectEvent(1, "stele tier repair t --partition 0")
+				c.ExpectEvent(1, "stele backup repair t --partition 0")
 				c.ExpectRepair(test.givenUp...)
 				tiertest.Settle(5 * time.Second)
 				c.Write(1, 60)

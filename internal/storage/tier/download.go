@@ -280,7 +280,7 @@ func (d *download) withAdvice(err error) error {
 	if d.from != d.id {
 		topic = "SOURCE_TOPIC"
 	}
-	advice := fmt.Sprintf("put the object back, or run `stele tier repair %s --partition %d --data`, which gives up only "+
+	advice := fmt.Sprintf("put the object back, or run `stele backup repair %s --partition %d --data`, which gives up only "+
 		"what no other object has", topic, d.id.Partition)
 	// The leader of a source that is in use may have replaced the object, which the next attempt finds out.
 	mayPass := d.isCopy() && errors.Is(err, ErrNotFound)

@@ -175,7 +175,7 @@ func (w *worker) releaseOrphans(next *Manifest, listed listing, referenced conte
 // manifests, and whatever else someone has put below the partition's prefix.
 func (m *Manifest) mayCollect(name string) bool {
 	if restoredIn, ok := parseRestoredName(name); ok {
-		// `stele tier resolve` can give the store back to the cluster from before the restore, whose records then count.
+		// `stele backup resolve` can give the store back to the cluster from before the restore, whose records then count.
 		return restoredIn > m.Owner.LeaderEpoch
 	}
 	ofRemoteLog := strings.HasSuffix(name, segmentSuffix) || strings.HasSuffix(name, pageSuffix)

@@ -77,12 +77,12 @@ type clusterOwner struct {
 	// Rivals has two processes that ran with one broker ID at the same time. Neither can prove that it is the original,
 	// so nobody may write.
 	Rivals []Writer `json:"rivals,omitempty"`
-	// Repairs counts the manifests that `stele tier repair` has changed. It makes idle leaders read theirs again.
+	// Repairs counts the manifests that `stele backup repair` has changed. It makes idle leaders read theirs again.
 	Repairs int64 `json:"repairs,omitempty"`
 }
 
 // resolveAdvice ends the message of every conflict that only an operator can decide.
-const resolveAdvice = "run `stele tier resolve` on the cluster whose records should stay"
+const resolveAdvice = "run `stele backup resolve` on the cluster whose records should stay"
 
 // SecondWriterError means that another cluster with the same ID has written to the store. This one changes nothing
 // there, and deletes no local segment, until an operator resolves it.
@@ -105,7 +105,7 @@ func (o *clusterOwner) admit(id Identity, storeEpoch int64, signed *Writer) (cha
 			"remote.log.storage.read.only=true again, or to replace the real cluster, restore onto empty disks without --rehearse")
 	}
 	if o.Incarnation > storeEpoch {
-		// A restore or `stele tier resolve` has given the store to another cluster.
+		// A restore or `stele backup resolve` has given the store to another cluster.
 		return false, secondWriter("the store was taken over by a cluster of store epoch %d, and this one has "+
 			"store epoch %d; stop this cluster", o.Incarnation, storeEpoch)
 	}

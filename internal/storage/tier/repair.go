@@ -14,7 +14,7 @@ import (
 
 // RepairAdvice tells an operator what to do about a partition whose manifest or objects are missing or corrupt.
 func RepairAdvice(topic string, partition int32) string {
-	return fmt.Sprintf("put the object back, or run `stele tier repair %s --partition %d`, which gives up only what "+
+	return fmt.Sprintf("put the object back, or run `stele backup repair %s --partition %d`, which gives up only what "+
 		"no other object has", topic, partition)
 }
 

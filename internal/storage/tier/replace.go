@@ -10,7 +10,7 @@ import (
 )
 
 // repairer replaces damaged entries and pages of a manifest with other copies of their records. A leader and
-// `stele tier repair` share it; only a leader has a local log, and only the command gives up records.
+// `stele backup repair` share it; only a leader has a local log, and only the command gives up records.
 type repairer struct {
 	ctx    context.Context
 	bucket Bucket

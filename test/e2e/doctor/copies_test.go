@@ -121,8 +121,8 @@ func TestRollbackOfTheWholeNodeKeepsBothHistories(t *testing.T) {
 	c.finds("second-writer", "which this cluster does not know")
 	c.reads("orders", values("base", 100), values("new", 150))
 
-	c.prints("stele tier resolve", "Nothing was changed")
-	c.sh("stele tier resolve --yes --keep local")
+	c.prints("stele backup resolve", "Nothing was changed")
+	c.sh("stele backup resolve --yes --keep local")
 	c.offloads("orders", 250)
 	c.reads("orders", values("base", 100), values("new", 150))
 	c.finds("records-discarded retention-paused", "orders-0 offsets 100 to 199 in the remote store")
@@ -162,7 +162,7 @@ func TestCopyOfTheNodeCannotHarmTheOriginal(t *testing.T) {
 			c.finds("second-writer", n.Addr)
 			clone.prints("stele doctor", "[second-writer]")
 			c.restart(1)
-			c.sh("stele tier resolve --yes --keep local; stele cluster resume-retention --yes")
+			c.sh("stele backup resolve --yes --keep local; stele cluster resume-retention --yes")
 			c.offloads("orders", 50)
 			c.reads("orders", values("base", 30), values("real", 20))
 			c.reads("events", values("base", 30))
@@ -246,7 +246,7 @@ func TestRepairRebuildsARemovedManifestFromTheObjects(t *testing.T) {
 	c.offloads("orders", 60)
 	c.nodes[0].Shutdown(c.t)
 	c.must(os.Remove(c.glob(store, "doctor/*/0/manifest")[0]))
-	_, err := c.paste("stele tier repair --yes orders --partition 0 --cluster-id doctor --url file://" + store)
+	_, err := c.paste("stele backup repair --yes orders --partition 0 --cluster-id doctor --url file://" + store)
 	c.must(err)
 	c.start(1)
 	c.reads("orders", values("base", 60))
@@ -269,7 +269,7 @@ func TestOldDiskThatStartsWithoutTheStoreStaysACriticalFinding(t *testing.T) {
 	c.nodes[0].Shutdown(c.t)
 	c.must(errors.Join(os.RemoveAll(store), os.Rename(store+".away", store)))
 	c.start(1)
-	c.finds("second-writer", "stele tier resolve")
+	c.finds("second-writer", "stele backup resolve")
 	c.reads("orders", values("base", 20), values("new", 10))
 	for _, object := range uploaded {
 		if _, err := os.Stat(object); err != nil {

@@ -18,7 +18,7 @@ import (
 var readingCommands = []string{
 	"backup list", "backup status", "backup verify", "balancer status", "clients", "cluster log-dirs", "config get",
 	"consume", "discarded list", "doctor", "events", "group explain", "group list", "mirror status", "partition history",
-	"partition reassign list", "partition reassign plan", "quorum status", "quota list", "status", "tier resolve",
+	"partition reassign list", "partition reassign plan", "quorum status", "quota list", "status", "backup resolve",
 	"topic describe", "topic producers", "txn list",
 	"notify test", // only sends a message
 }

@@ -49,7 +49,7 @@ func (c *Cluster) ExpectProblems(id int32, want ...string) {
 	}
 }
 
-// KeepLocalRecords does what `stele tier resolve --keep local` does.
+// KeepLocalRecords does what `stele backup resolve --keep local` does.
 func (c *Cluster) KeepLocalRecords() {
 	c.T.Helper()
 	storeEpoch, err := c.Bucket.RaiseIncarnation(c.T.Context())
@@ -148,7 +148,7 @@ func (c *Cluster) RollBack(cleanShutdown bool) {
 	c.Restart(1, nil)
 }
 
-// ExpectRepair runs `stele tier repair`, and checks which offsets it gives up.
+// ExpectRepair runs `stele backup repair`, and checks which offsets it gives up.
 func (c *Cluster) ExpectRepair(givenUp ...tier.Range) {
 	c.T.Helper()
 	result, err := c.Bucket.Repair(c.T.Context(), Partition, tier.RepairOptions{Progress: func(int64) {}})

@@ -54,17 +54,23 @@ var trioSettings = []string{
 
 // NewTrio starts a cluster. Each setting has the form name=value, in which {id} stands for the ID of the node.
 func NewTrio(t *testing.T, settings ...string) *Trio {
-	return startTrio(t, simnet.New(1), 1, settings)
+	return startTrio(t, simnet.New(1), vfs.NewMem(), 1, settings)
 }
 
 // SecondCluster starts another cluster in the same network, such as a standby.
 func (c *Trio) SecondCluster(settings ...string) *Trio {
-	return startTrio(c.T, c.Network, 11, settings)
+	return startTrio(c.T, c.Network, vfs.NewMem(), 11, settings)
 }
 
-func startTrio(t *testing.T, network *simnet.Network, firstID int, settings []string) *Trio {
+// TestCluster starts an empty cluster with this cluster's ID and bucket, in another network. Its nodes begin with firstID.
+func (c *Trio) TestCluster(firstID int, settings ...string) *Trio {
+	sameID := "cluster.id=" + c.Node(c.IDs[0]).ClusterID()
+	return startTrio(c.T, simnet.New(2), c.Bucket, firstID, append(slices.Clone(settings), sameID))
+}
+
+func startTrio(t *testing.T, network *simnet.Network, bucket *vfs.Mem, firstID int, settings []string) *Trio {
 	c := &Trio{
-		Cluster: NewCluster(t, network), IDs: []int{firstID, firstID + 1, firstID + 2}, Bucket: vfs.NewMem(),
+		Cluster: NewCluster(t, network), IDs: []int{firstID, firstID + 1, firstID + 2}, Bucket: bucket,
 		metadataLag: map[int]*atomic.Int64{},
 	}
 	if os.Getenv("STELE_LOGS") != "" {

@@ -271,7 +271,7 @@ func (h *host) unidentifiedDirs(partition string) (dirs []string) {
 	return dirs
 }
 
-// repairManifests runs `stele tier repair` where an empty leader waits for it. Its objects are intact, so that must give
+// repairManifests runs `stele backup repair` where an empty leader waits for it. Its objects are intact, so that must give
 // up nothing.
 func (w *world) repairManifests() {
 	if !w.tiering || !w.lossless {
@@ -279,7 +279,7 @@ func (w *world) repairManifests() {
 	}
 	for _, attrs := range w.lines.warnings(w.lines.began) {
 		advised := strings.Contains(attrs["cause"], "the new leader may lack uploaded records") &&
-			strings.Contains(attrs["cause"], "stele tier repair")
+			strings.Contains(attrs["cause"], "stele backup repair")
 		if !advised {
 			continue
 		}

@@ -378,7 +378,7 @@ func (w *world) operatorClient() (*kgo.Client, error) {
 	return kgo.NewClient(kgo.SeedBrokers("n1:9092"), kgo.Dialer(w.net.Attach(clientHost).Dial), steleadmin.Software())
 }
 
-// resolveConflicts runs `stele tier resolve` for the local history if a node has reported a conflict. The oracle still
+// resolveConflicts runs `stele backup resolve` for the local history if a node has reported a conflict. The oracle still
 // judges every record that the store then gives up. A seed that allows no loss must have no conflict.
 func (w *world) resolveConflicts() {
 	conflict := func(attrs map[string]string) bool { return attrs["reason"] == "remote-log-conflict" }

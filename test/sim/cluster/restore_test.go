@@ -330,7 +330,7 @@ func (r *recovery) runRestore(ctx context.Context, o restore.Options) (*restore.
 	return plan, err
 }
 
-// repairDeletedTopics runs `stele tier repair` where a restore advises it, and reports whether it did. A leader rebuilds a
+// repairDeletedTopics runs `stele backup repair` where a restore advises it, and reports whether it did. A leader rebuilds a
 // manifest that a fault has damaged, so the advice is justified only if the topic was deleted before the leader noticed.
 func (r *recovery) repairDeletedTopics(plan *restore.Restore, failure error) bool {
 	var advised []*partitionState
@@ -343,8 +343,8 @@ func (r *recovery) repairDeletedTopics(plan *restore.Restore, failure error) boo
 		for _, partition := range restored.Partitions {
 			p := topic.partitions[partition.Partition]
 			// The plan may have read only a saved manifest, and then the leader finds the damage during its download.
-			ofLeader := fmt.Sprintf("stele tier repair %s --partition %d", topic.name, partition.Partition)
-			isAdvised := strings.Contains(partition.Damage, "stele tier repair") || strings.Contains(fmt.Sprint(failure), ofLeader)
+			ofLeader := fmt.Sprintf("stele backup repair %s --partition %d", topic.name, partition.Partition)
+			isAdvised := strings.Contains(partition.Damage, "stele backup repair") || strings.Contains(fmt.Sprint(failure), ofLeader)
 			if r.remote.log(p).damaged && isAdvised {
 				advised = append(advised, p)
 			}

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/cli/command"
 )
 
-func newTierResolve(e *command.Env) *cobra.Command {
+func newBackupResolve(e *command.Env) *cobra.Command {
 	var store storeFlags
 	var keep string
 	confirm := &command.Confirmation{
@@ -38,9 +38,9 @@ Either choice locks every other cluster out of the store for good. It needs ALTE
 cluster.
 
 ` + storeHelp,
-		Example: `  stele tier resolve
-  stele tier resolve --keep local
-  stele tier resolve orders --keep local`,
+		Example: `  stele backup resolve
+  stele backup resolve --keep local
+  stele backup resolve orders --keep local`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topics []string) error {
 			if keep != "" && keep != "local" && keep != "remote" {

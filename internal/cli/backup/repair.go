@@ -22,25 +22,12 @@ import (
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
-// NewTierCommand returns `stele tier`.
-func NewTierCommand(e *command.Env) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:   "tier",
-		Short: "Repair the remote store, or resolve a conflict with it",
-		Long: `Repair the remote store, which holds the backup and the tiered topics, or resolve a conflict with it.
-To show its state, verify it or restore from it, see stele backup.`,
-		Example: "  stele tier repair orders --dry-run\n  stele tier resolve",
-	}
-	cmd.AddCommand(newTierRepair(e), newTierResolve(e))
-	return cmd
-}
-
 type repairedPartition struct {
 	Partition int32 `json:"partition"`
 	tier.Repaired
 }
 
-func newTierRepair(e *command.Env) *cobra.Command {
+func newBackupRepair(e *command.Env) *cobra.Command {
 	var store storeFlags
 	var partition int32
 	var topicID string
@@ -58,13 +45,13 @@ Before you give up records, try to put the object back from a copy or an earlier
 the brokers are not asked. The leader of a backed-up topic then uploads what it has afterwards.
 
 ` + storeHelp,
-		Example: `  stele tier repair orders --dry-run
-  stele tier repair orders --partition 3
-  stele tier repair orders --partition 3 --data`,
+		Example: `  stele backup repair orders --dry-run
+  stele backup repair orders --partition 3
+  stele backup repair orders --partition 3 --data`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.EndOffset != 0 && !cmd.Flags().Changed("partition") {
-				return command.Usagef("tier repair: --end-offset needs --partition")
+				return command.Usagef("backup repair: --end-offset needs --partition")
 			}
 			bucket, err := openBucket(e, cmd, store)
 			if err != nil {
@@ -140,7 +127,7 @@ func offsetsOnLeaders(
 	return onLeaders, nil
 }
 
-// uploadAgainTimeout bounds the wait of `stele tier repair` for the leaders.
+// uploadAgainTimeout bounds the wait of `stele backup repair` for the leaders.
 const uploadAgainTimeout = 10 * time.Minute
 
 // awaitLeaders waits until the leaders have uploaded the records that the repair has left to them.
