@@ -184,7 +184,7 @@ var likelyGuesses = map[string]string{
 	"cluster unregister": "stele broker remove",
 	"cluster voters":     "stele quorum",
 	"migrate backup":     "stele migrate archive-metadata",
-	"stele tier": "stele backup",
+	"stele tier":         "stele backup",
 }
 
 // wrongArguments describes missing or extra arguments in terms of the command's usage line.

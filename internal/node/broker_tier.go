@@ -81,13 +81,16 @@ func (b *brokerPart) tierIdentity(started time.Time) tier.Identity {
 		Started: started.UnixMilli(),
 	}}
 	id.FirstReplayedOffset = b.lifecycle.FirstReplayedOffset()
+	for broker := range b.lifecycle.Image().Brokers().All() {
+		id.Brokers = append(id.Brokers, broker)
+	}
 	if r := b.lifecycle.PreviousRegistration(); r != nil {
 		id.Previous = &tier.Writer{Broker: r.BrokerID, Process: r.IncarnationID, BrokerEpoch: r.BrokerEpoch}
 	}
 	return id
 }
 
-// startRestorePoints lets the broker take part in restore points, if it may write to a store.
+// startRestorePoints lets the broker take part in restore points and check the backup, if it may write to a store.
 func (b *brokerPart) startRestorePoints() {
 	if b.tier == nil || b.config.Bool(config.RemoteLogStorageReadOnly) {
 		return
@@ -110,6 +113,7 @@ func (b *brokerPart) startRestorePoints() {
 		Now:                   b.agreedTime, Logger: b.logger, Ledger: b.ledger,
 	})
 	b.runUntilStop(b.points.Run)
+	b.runUntilStop(b.tier.CheckContents)
 }
 
 // closeTier stops all remote work. It must run before the replicas close.

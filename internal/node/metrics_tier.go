@@ -35,6 +35,8 @@ var (
 		"Replicas whose records differ from the remote log, plus one if another cluster uses the store.", "")
 	metricTierDamaged = catalog.Gauge("stele_tier_damaged_ranges",
 		"Ranges of remote offsets that are missing or corrupt, and that this broker cannot repair.", "")
+	metricTierChecked = catalog.Gauge("stele_tier_last_check_timestamp_seconds",
+		"When this broker last read its objects back from the remote store to check them, or 0.", "")
 	metricBackupAge = catalog.Gauge("stele_backup_recovery_point_age_seconds",
 		"How much time a restore to the latest complete restore point would lose. 0 without backup.", "")
 	metricBackupOverdue = catalog.Gauge("stele_backup_overdue",
@@ -55,6 +57,7 @@ func collectTier(s metrics.Sink, st tier.Stats) {
 	s.Value(metricTierFailing, float64(st.Failing))
 	s.Value(metricTierConflicts, float64(st.Conflicts))
 	s.Value(metricTierDamaged, float64(st.Damaged))
+	s.Value(metricTierChecked, float64(st.CheckedAt/1000))
 }
 
 func collectBackup(s metrics.Sink, status restorepoint.Status) {

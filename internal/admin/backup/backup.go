@@ -22,6 +22,9 @@ type Backup struct {
 	Partitions int `json:"partitions"`
 	// Overdue is set if RecoveryPoint is older than the interval.
 	Overdue bool `json:"overdue"`
+	// CheckedAt is when a broker last read objects back from the store to check them, in Unix ms. It is 0 if none has, and without
+	// DESCRIBE on the cluster.
+	CheckedAt int64 `json:"checkedAt,omitempty"`
 	// OffOn has the brokers that back nothing up, although others do.
 	OffOn []int32 `json:"offOn,omitempty"`
 }
@@ -51,6 +54,7 @@ func (s TierStatus) Backup() *Backup {
 			continue
 		}
 		include(broker.RecoveryPoint, broker.Overdue)
+		b.CheckedAt = max(b.CheckedAt, broker.CheckedAt)
 		b.Obstacle = cmp.Or(b.Obstacle, broker.Obstacle)
 	}
 	if b.IntervalMs == 0 && b.Partitions == 0 {
@@ -86,6 +90,11 @@ func (b *Backup) Describe(now time.Time) string {
 	}
 	if b.IntervalMs > 0 {
 		text += ", and the backup interval is " + humanize.Duration(time.Duration(b.IntervalMs)*time.Millisecond)
+	}
+	if b.CheckedAt > 0 {
+		text += "; the brokers last checked the backup's contents " + humanize.Duration(RecoveryPointAge(b.CheckedAt, now)) + " ago"
+	} else if b.IntervalMs > 0 {
+		text += "; the brokers have not checked the backup's contents yet"
 	}
 	return text
 }

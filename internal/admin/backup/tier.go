@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -113,6 +114,9 @@ func DownloadingPartitions(
 	return found
 }
 
+// ErrNoStore matches the error of StoreSettings for a cluster without a remote store.
+var ErrNoStore = errors.New("no remote.log.storage.url")
+
 // StoreSettings returns the cluster ID, and a broker's settings that locate the remote store as name=value.
 func StoreSettings(ctx context.Context, client *kgo.Client) (clusterID string, settings []string, err error) {
 	adm := kadm.NewClient(client)
@@ -137,7 +141,7 @@ func StoreSettings(ctx context.Context, client *kgo.Client) (clusterID string, s
 		return "", nil, admin.WrapError(fmt.Sprint("read the settings of broker ", id), err)
 	}
 	if !slices.ContainsFunc(settings, func(s string) bool { return strings.HasPrefix(s, "remote.log.storage.url=") }) {
-		return "", nil, fmt.Errorf("broker %d has no remote.log.storage.url", id)
+		return "", nil, fmt.Errorf("broker %d has %w", id, ErrNoStore)
 	}
 	return cluster.Cluster, settings, nil
 }

@@ -177,7 +177,7 @@ func TestAPurgeFreesTheDisksAndLeavesTheBackupAlone(t *testing.T) {
 		_, err := topics.Delete(t.Context(), c.Client, "orders")
 		c.Must(err)
 		c.Must(topics.PurgeDeleted(t.Context(), c.Client, "orders", id))
-		time.Sleep(10 * time.Minute)
+		time.Sleep(time.Minute)
 		c.Must(runRestore(c, restore.Options{Topics: []string{"orders"}, Point: "orders"}))
 		c.Must(c.ExpectValues("orders", allOrders))
 	})
@@ -191,11 +191,13 @@ func corrupt(c *virtual.Trio, key string) {
 	c.Must(store.Put(c.T.Context(), key, tier.BodyOf(bytes.Replace(data, []byte("0@0"), []byte("0@9"), 1))))
 }
 
+const checksEveryMinute = "remote.log.manager.orphan.check.interval.ms=60000"
+
 func TestTheBrokersFindACorruptRecordInTheBackupAndUploadItAgain(t *testing.T) {
 	withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
 		partition := kafka.TopicIDPartition{TopicID: topicID(c, "orders")}
 		corrupt(c, objectsOf(c, bucketOf(c).Key(partition, ""), ".segment")[0])
-		time.Sleep(15 * time.Minute)
+		time.Sleep(90 * time.Second)
 		verified, err := bucketOf(c).Verify(t.Context(), partition, true, func(int64) {})
 		if err != nil || len(verified.Problems) > 0 {
 			t.Errorf("the backup has the problems %q (%v), want it repaired", verified.Problems, err)
@@ -203,11 +205,11 @@ func TestTheBrokersFindACorruptRecordInTheBackupAndUploadItAgain(t *testing.T) {
 		status, err := backup.DescribeTier(t.Context(), c.Client)
 		c.Must(err)
 		for _, b := range status.Brokers {
-			if age := time.Since(time.UnixMilli(b.CheckedAt)); age > 15*time.Minute || b.CheckedBytes == 0 {
+			if age := time.Since(time.UnixMilli(b.CheckedAt)); age > 90*time.Second || b.CheckedBytes == 0 {
 				t.Errorf("broker %d has checked %d bytes %v ago, want a recent check", b.Broker, b.CheckedBytes, age)
 			}
 		}
-	})
+	}, checksEveryMinute)
 }
 
 func TestACorruptRecordThatOnlyTheHistoryHasIsAFindingUntilItIsGivenUp(t *testing.T) {
@@ -217,7 +219,7 @@ func TestACorruptRecordThatOnlyTheHistoryHasIsAFindingUntilItIsGivenUp(t *testin
 		c.Must(err)
 		takePoint(c, "trimmed")
 		corrupt(c, objectsOf(c, bucketOf(c).Key(partition, ""), ".segment")[0])
-		time.Sleep(15 * time.Minute)
+		time.Sleep(90 * time.Second)
 		expectFinding := func(want bool) {
 			t.Helper()
 			c.Eventually(func() error {
@@ -229,7 +231,7 @@ func TestACorruptRecordThatOnlyTheHistoryHasIsAFindingUntilItIsGivenUp(t *testin
 		_, err = bucketOf(c).Repair(t.Context(), partition, tier.RepairOptions{Data: true, Progress: func(int64) {}})
 		c.Must(err)
 		expectFinding(false)
-	})
+	}, checksEveryMinute)
 }
 
 func createPointWithin(c *virtual.Trio, timeout time.Duration) (string, error) {

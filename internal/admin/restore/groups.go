@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -35,6 +36,7 @@ func (r *Restore) planGroups(ctx context.Context) error {
 			return fmt.Errorf("find the groups that the restore affects: %w; --as works without them", err)
 		}
 		present = lags
+		r.declared, _ = applications.List(ctx, r.client) // without them, more groups are in doubt
 	}
 	if err := r.chooseOffsets(present); err != nil {
 		return err
@@ -183,6 +185,10 @@ func (r *Restore) compareWithPoint(g groups.GroupLag, atPoint map[kafka.TopicPar
 	if len(outputs) > 0 {
 		r.doubt(g.Group, "it writes to %s, and will not write its results since the restore point again; pass it with --group",
 			someNames(outputs))
+		return
+	}
+	// Otherwise every busy group of the cluster would be in doubt after the restore of any topic.
+	if a := r.declared.OfGroup(g.Group); a != nil && !slices.ContainsFunc(slices.Collect(maps.Keys(restored)), a.MayWrite) {
 		return
 	}
 	r.doubt(g.Group, "it keeps its progress in other topics; if it writes to a restored topic, pass it with --group")

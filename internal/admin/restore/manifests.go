@@ -240,32 +240,68 @@ func (r *Restore) checkNotEmptied(ctx context.Context) error {
 	if len(r.o.Topics) == 0 || kept > 0 || deleted == 0 {
 		return nil
 	}
+	var ids []kafka.UUID
+	for _, t := range r.Topics {
+		ids = append(ids, t.definition.ID)
+	}
 	advice := listAdvice
-	// Log start offsets only rise, so a binary search finds the last point before they had reached these.
-	for low, high := 0, len(r.points); low < high; {
-		middle := (low + high) / 2
-		point, err := r.bucket.Point(ctx, r.points[middle].ID)
-		if err != nil {
-			break // the search only serves the advice
-		}
-		keptThen, deletedThen := r.countOffsets(point)
-		if deletedThen >= deleted {
-			high = middle
-			continue
-		}
-		low = middle + 1
-		if keptThen > 0 {
-			advice = "for the last records, pass " + offer(point.PointInfo)
-		}
+	if last, _ := LastPointBelow(ctx, r.bucket, r.points, deleted, ids...); last.Offsets > 0 { // the search only serves the advice
+		advice = "for the last records, pass " + offer(last.PointInfo)
 	}
 	r.noteLoss("%s has no record of %s, because all had been deleted by then; %s", r.sourceName(), someNames(r.o.Topics), advice)
 	return nil
 }
 
-// countOffsets returns how many offsets the topics had at a point, and how many were below their log start offsets.
-func (r *Restore) countOffsets(point *tier.Point) (kept, deleted int64) {
-	for _, t := range r.Topics {
-		for _, position := range point.Positions[t.definition.ID] {
+// FoundPoint is a restore point, with the number of offsets that some topics have there. It is the zero value if a search has failed.
+type FoundPoint struct {
+	tier.PointInfo
+	Offsets int64
+}
+
+// LastPointBelow returns the last of the points at which some topics had records that have been deleted since. starts is the sum of
+// their present log start offsets.
+func LastPointBelow(
+	ctx context.Context, bucket tier.Bucket, points []tier.PointInfo, starts int64, topics ...kafka.UUID,
+) (found FoundPoint, _ error) {
+	// Log start offsets only rise, so a binary search finds the last point before they had reached these.
+	for low, high := 0, len(points); low < high; {
+		middle := (low + high) / 2
+		point, err := bucket.Point(ctx, points[middle].ID)
+		if err != nil {
+			return found, err
+		}
+		kept, deleted := countOffsets(point, topics...)
+		if deleted >= starts {
+			high = middle
+			continue
+		}
+		low = middle + 1
+		if kept > 0 {
+			found = FoundPoint{point.PointInfo, kept}
+		}
+	}
+	return found, nil
+}
+
+// LastPointWith returns the one of the points from which a restore takes a deleted topic.
+func LastPointWith(ctx context.Context, bucket tier.Bucket, points []tier.PointInfo, deleted tier.TopicDefinition) (FoundPoint, error) {
+	r := &Restore{bucket: bucket, points: points, o: Options{Topics: []string{deleted.Name}}}
+	info, err := r.lastPointWith(ctx, deleted)
+	if err != nil || info.ID == "" {
+		return FoundPoint{}, err
+	}
+	point, err := bucket.Point(ctx, info.ID)
+	if err != nil {
+		return FoundPoint{}, err
+	}
+	kept, _ := countOffsets(point, deleted.ID)
+	return FoundPoint{point.PointInfo, kept}, nil
+}
+
+// countOffsets returns how many offsets some topics had at a point, and how many were below their log start offsets.
+func countOffsets(point *tier.Point, topics ...kafka.UUID) (kept, deleted int64) {
+	for _, id := range topics {
+		for _, position := range point.Positions[id] {
 			kept += position.End - position.Start
 			deleted += position.Start
 		}

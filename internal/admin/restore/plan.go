@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -118,6 +119,7 @@ type Restore struct {
 	existing          kadm.TopicDetails
 	unfinished        map[string]extension.UnfinishedTopic
 	producerIDsIssued bool
+	declared          extension.Applications
 
 	// The store:
 	points          []tier.PointInfo            // oldest first
@@ -155,6 +157,7 @@ func planOnce(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o Opt
 		ofStore(r.listStore),
 		ofStore(r.choosePoint),
 		r.checkLost,
+		ofStore(r.checkMayTakeOver),
 		r.chooseTopics,
 		ofStore(r.readManifests),
 		r.checkNotEmptied,
@@ -217,6 +220,21 @@ func (r *Restore) noteLoss(format string, args ...any) {
 	if loss := fmt.Sprintf(format, args...); !slices.Contains(r.Losses, loss) {
 		r.Losses = append(r.Losses, loss)
 	}
+}
+
+// MayBeWrong returns why the result of the restore may not be what the cluster had at the point, or nil.
+func (r *Restore) MayBeWrong() error {
+	// Such a copy is meant to have whatever the store has, and no instant was promised.
+	isOfNoInstant := r.o.Renames() && r.Point.ID == ""
+	switch {
+	case len(r.Doubts) > 0:
+		return fmt.Errorf("the results of these groups may be wrong: %s", someNames(slices.Sorted(maps.Keys(r.Doubts))))
+	case len(r.Losses) > 0:
+		return errors.New(r.Losses[0])
+	case !r.Exact && !isOfNoInstant:
+		return errors.New("its result is not the state of one instant")
+	}
+	return nil
 }
 
 // Damaged returns an error for each partition that cannot be restored, and for each loss that was not accepted. While

@@ -30,6 +30,8 @@ type ResolveOptions struct {
 	Topics []string
 	// Progress is called after each manifest, possibly concurrently. It must not be nil.
 	Progress func(done, total int)
+	// Waiting, unless it is nil, learns why Run cannot go on yet.
+	Waiting admin.Progress
 }
 
 // Resolution is a planned decision of the conflicts between a cluster and its remote store.
@@ -45,6 +47,8 @@ type Resolution struct {
 	client *kgo.Client
 	bucket tier.Bucket
 	o      ResolveOptions
+	// hasOtherOwner is set if this cluster cannot be the sender of the store's heartbeats.
+	hasOtherOwner bool
 }
 
 // ResolvedPartition is a partition whose leader has the offsets below LocalEnd, and the store those below RemoteEnd.
@@ -76,6 +80,8 @@ func PlanResolution(ctx context.Context, client *kgo.Client, bucket tier.Bucket,
 	for _, b := range status.Brokers {
 		r.SecondWriter, r.Fenced = cmp.Or(r.SecondWriter, b.SecondWriter), r.Fenced || b.Fenced
 	}
+	// The broker with the lowest ID sends the heartbeats.
+	r.hasOtherOwner = len(status.Brokers) > 0 && status.Brokers[0].Fenced
 	topics, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, o.Topics...)
 	if err = cmp.Or(err, topics.Error()); err != nil {
 		return nil, admin.WrapError("list topics", err)
@@ -133,6 +139,12 @@ func (r *Resolution) Run(ctx context.Context) (err error) {
 	// A client that may not finish the resolution must not start it. An empty change only checks the permission.
 	if err := topics.ChangeState(ctx, r.client, "assign the store to the cluster", extension.StateChange{}); err != nil {
 		return err
+	}
+	if r.hasOtherOwner {
+		const advice = "if this is a test cluster, give it a store of its own, or set remote.log.storage.read.only=true on its nodes"
+		if err := checkOwnerStopped(ctx, r.bucket, r.o.Waiting, advice); err != nil {
+			return err
+		}
 	}
 	r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
 	if err != nil {

@@ -155,6 +155,9 @@ func (r *Restore) checkNames(definitions map[string]tier.TopicDefinition) error 
 			return fmt.Errorf("%s has no records of a topic %s; check the name and --until; %s", r.sourceName(), name,
 				listAdvice)
 		}
+		if slices.Contains(r.o.Topics, name) && slices.Contains(r.point.ErasedTopics, d.ID) {
+			return fmt.Errorf("the records of topic %s were erased from the backup", name)
+		}
 		if r.o.TopicID != kafka.ZeroUUID && d.ID != r.o.TopicID {
 			return fmt.Errorf("%s has no topic %s with the ID %s, but one with the ID %s", r.sourceName(), name,
 				r.o.TopicID, d.ID)
@@ -189,6 +192,11 @@ func (r *Restore) newTopic(d tier.TopicDefinition) *RestoredTopic {
 	maps.Copy(t.configs, d.Configs)
 	for p := range d.Partitions {
 		t.Partitions = append(t.Partitions, RestoredPartition{Partition: p, lastEpoch: -1})
+	}
+	if slices.Contains(r.point.ErasedTopics, d.ID) {
+		r.Exact = false
+		r.noteLoss("the restore point is incomplete: the records of topic %s were erased from the backup", d.Name)
+		return t
 	}
 	if !d.HasRecords() || slices.Contains(r.o.WithoutRecords, d.Name) {
 		return t

@@ -85,8 +85,9 @@ func newBackupList(e *command.Env) *cobra.Command {
 		Long: `List the times to which the cluster can be restored, and the space that each topic takes up in the store.
 
 A complete point has all backed-up topics and all groups as they were at one instant. An incomplete
-point lacks some partitions, for example because they had no leader. An idle cluster takes no new
-points; UNCHANGED UNTIL shows for how long a point stayed current.
+point lacks some partitions, for example because they had no leader. A point also stops being complete
+if a topic is erased from the backup, or if a topic's shorter history may have expired. It still serves
+the other topics. An idle cluster takes no new points; UNCHANGED UNTIL shows for how long one stayed current.
 
 HISTORY counts the records that have left the brokers, and stay only for earlier points. To reduce
 it, lower the topic's remote.log.backup.retention.ms.
@@ -103,6 +104,7 @@ it, lower the topic's remote.log.backup.retention.ms.
 			if err != nil {
 				return err
 			}
+			markExpired(points, time.Now())
 			// After a disaster the points matter most, so a damaged topic must not hide them.
 			topics, err := storeUsage(cmd.Context(), bucket)
 			e.Incomplete(err)
@@ -111,6 +113,19 @@ it, lower the topic's remote.log.backup.retention.ms.
 	}
 	store.register(cmd)
 	return e.VerboseFlag(cmd)
+}
+
+// markExpired leaves ExpiresFrom only in the points that may lack records by now, and does not call those complete.
+func markExpired(points []tier.PointInfo, now time.Time) {
+	hasLaterComplete := false
+	for i, point := range slices.Backward(points) {
+		if point.ExpiresFrom > 0 && point.ExpiresFrom <= now.UnixMilli() && hasLaterComplete {
+			points[i].Complete = false
+		} else {
+			points[i].ExpiresFrom = 0
+		}
+		hasLaterComplete = hasLaterComplete || point.Complete
+	}
 }
 
 // storeUsage measures the topics in the store, deleted or not. With an error, some topics are missing or too small.
@@ -202,6 +217,10 @@ func pointState(point tier.PointInfo) string {
 	switch {
 	case point.Complete:
 		return "complete"
+	case point.Erased:
+		return "lacks an erased topic"
+	case point.ExpiresFrom > 0:
+		return "may lack expired history"
 	case point.WithoutBackup:
 		return "backup was off"
 	}

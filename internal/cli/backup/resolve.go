@@ -34,8 +34,8 @@ A topic that is only backed up never continues at the remote end. Save the store
 "stele backup restore TOPIC --as NEW-TOPIC", and then pass --keep local. The groups' offsets stay as
 they are with either choice; the earlier restore points still have the store's offsets.
 
-Either choice locks every other cluster out of the store for good. It needs ALTER_CONFIGS on the
-cluster.
+Either choice locks every other cluster out of the store for good, and is rejected while another
+cluster owns the store and runs. It needs ALTER_CONFIGS on the cluster.
 
 ` + storeHelp,
 		Example: `  stele backup resolve
@@ -57,7 +57,7 @@ cluster.
 			defer client.Close()
 			progress := e.ThrottledProgress()
 			resolution, err := restore.PlanResolution(cmd.Context(), client, bucket, restore.ResolveOptions{
-				KeepLocal: keep == "local", Topics: topics,
+				KeepLocal: keep == "local", Topics: topics, Waiting: e.ProgressOnChange(),
 				Progress: func(done, total int) { progress("%d of %d manifests", done, total) },
 			})
 			if err != nil {

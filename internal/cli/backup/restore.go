@@ -15,10 +15,12 @@ import (
 
 const restoreHelp = `Restore topics and their groups as they were at one instant, a restore point. --until takes a time,
 or a name or an ID from stele backup list. The default is the latest point. Every record keeps its
-offset. The output states the instant, and names the groups whose results may be wrong.
+offset. The output states the instant. If the result may be wrong, as when a group may repeat or skip
+work, the output says why, and the exit status is 1 although the restore has finished.
 
 --all restores a lost cluster on empty nodes with its cluster.id, with settings, ACLs, quotas and
-saved users. It locks the old cluster out of the store. Applications wait until it has finished.
+saved users. It locks the old cluster out of the store, and is rejected while that cluster runs.
+Applications wait until it has finished.
 --rehearse does that on brokers with remote.log.storage.read.only=true, and locks no cluster out.
 
 In a running cluster, name the topics. --as or --suffix gives them new names. With --replace they
@@ -193,9 +195,17 @@ func (c *restoreCommand) run(cmd *cobra.Command, _ []string) error {
 		return fmt.Errorf("the restore is incomplete and can be run again: %w", err)
 	}
 	c.Incomplete(plan.Failed...)
-	if err := showRestore(c.Env, plan, o, false); err != nil || c.missedBy == "" {
+	if err := showRestore(c.Env, plan, o, false); err != nil {
 		return err
 	}
-	c.printHowToRead(cmd.Context(), client, plan)
+	if c.missedBy != "" {
+		c.printHowToRead(cmd.Context(), client, plan)
+	}
+	if doubt := plan.MayBeWrong(); doubt != nil {
+		return fmt.Errorf("%w, but %w", errFinished, errors.Join(doubt, errors.Join(plan.Failed...)))
+	}
 	return nil
 }
+
+// errFinished begins the error of a restore whose result may be wrong.
+var errFinished = errors.New("the restore has finished, and need not be repeated")

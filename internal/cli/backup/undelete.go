@@ -67,13 +67,13 @@ func Undelete(
 	fmt.Fprintf(e.Err, "The brokers do not have all records of %s, so the backup is used. Records that were written "+
 		"after its last restore point are missing.\n", name)
 	c := &restoreCommand{Env: e, options: restore.Options{Topics: []string{name}, TopicID: deleted.ID, As: newName}}
-	if err := c.run(cmd, nil); err != nil {
+	if err = c.run(cmd, nil); err != nil && !errors.Is(err, errFinished) {
 		return fmt.Errorf("`%s` has failed: %w", command, err)
 	}
-	return nil
+	return err
 }
 
-// findDeletedInBackup returns the topic with the ID or, if id is empty, the topic of that name that was deleted last.
+// findDeletedInBackup returns the topic with the ID or, if id is empty, the topic of that name with records that was deleted last.
 func findDeletedInBackup(e *command.Env, cmd *cobra.Command, name, id string) (found tier.TopicDefinition, err error) {
 	bucket, err := openBucket(e, cmd, storeFlags{})
 	if err != nil {
@@ -83,14 +83,67 @@ func findDeletedInBackup(e *command.Env, cmd *cobra.Command, name, id string) (f
 	if err != nil {
 		return found, err
 	}
+	points, err := bucket.Points(cmd.Context())
+	if err != nil {
+		return found, err
+	}
 	for _, d := range deleted {
 		isCandidate := d.Name == name && d.BackedUp && (id == "" || id == d.ID.String())
-		if isCandidate && d.DeletedAt >= found.DeletedAt {
+		if !isCandidate || d.DeletedAt < found.DeletedAt {
+			continue
+		}
+		last, err := restore.LastPointWith(cmd.Context(), bucket, points, d)
+		if err != nil {
+			return found, err
+		}
+		// A client may have created the name again, and an undelete or an operator has deleted that empty topic.
+		if id != "" || last.Offsets > 0 {
 			found = d
 		}
 	}
 	if found.Name == "" {
-		return found, errors.New("it has no such deleted topic")
+		return found, errors.New("it has no records of such a deleted topic")
 	}
 	return found, nil
+}
+
+// Erasure is the part of `stele topic purge --erase-backup` that concerns the store.
+type Erasure struct {
+	// Topics has the deleted topics that the store has.
+	Topics []tier.TopicDefinition
+
+	store  storeFlags
+	bucket tier.Bucket
+}
+
+// Register adds the flag that a user may need to reach the store.
+func (x *Erasure) Register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&x.store.endpoint, "endpoint", "", "with --erase-backup: URL of the store's server, as for stele backup")
+}
+
+// Find sets Topics to the deleted topics with a name, and with the ID unless that is empty.
+func (x *Erasure) Find(ctx context.Context, e *command.Env, cmd *cobra.Command, client *kgo.Client, name, id string) (err error) {
+	x.bucket, err = openBucket(e, cmd, x.store)
+	if errors.Is(err, backup.ErrNoStore) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	x.Topics, err = restore.FindErasable(ctx, client, x.bucket, name)
+	x.Topics = slices.DeleteFunc(x.Topics, func(d tier.TopicDefinition) bool { return id != "" && id != d.ID.String() })
+	return err
+}
+
+// Run erases Topics from the store.
+func (x *Erasure) Run(ctx context.Context, e *command.Env, client *kgo.Client) error {
+	progress := e.ThrottledProgress()
+	err := restore.Erase(ctx, client, x.bucket, x.Topics, func(done, total int) { progress("%d of %d restore points", done, total) })
+	if err != nil {
+		return err
+	}
+	for _, d := range x.Topics {
+		e.PrintLine("The deleted topic %s with the id %s is erased from the backup. The restore points that had it are now incomplete.",
+			d.Name, d.ID.String())
+	}
+	return nil
 }

@@ -366,57 +366,107 @@ func showInterim(e *command.Env, name string, interim *topics.InterimTopic) {
 		"because it has kept its position in the other topic.")
 }
 
+// purgeCommand is one use of `stele topic purge`.
+type purgeCommand struct {
+	*command.Env
+	id          string
+	eraseBackup bool
+	confirm     command.Confirmation
+	// These are set by the first run. After a preview, a topic that was deleted while the question was open must not be purged too.
+	onDisks []topics.DeletedTopic
+	inStore backupcmd.Erasure
+}
+
 func newTopicPurge(e *command.Env) *cobra.Command {
-	var id string
-	var list topics.DeletedTopics
-	confirm := &command.Confirmation{Question: "Purge the topic? It cannot be undeleted afterwards."}
+	c := &purgeCommand{Env: e, confirm: command.Confirmation{Question: "Purge the topic? This cannot be undone."}}
 	cmd := &cobra.Command{
 		Use:   "purge TOPIC",
-		Short: "Free the space of a deleted topic now, so that it cannot be undeleted",
-		Long: `End the grace period of the deleted topics with this name. The brokers delete their records from the
-disks and the remote store in the background; one that is down does so when it returns. A topic that
-has the name now is not affected. It needs DELETE on the topic, and ALTER on the cluster.`,
-		Example: "  stele topic purge orders\n  stele topic purge orders --id q1Sh-9_ISia_zwGINzRvyQ --yes",
+		Short: "Free the disk space of a deleted topic now",
+		Long: `End the grace period of the deleted topics with this name. The brokers delete their records in the
+background; one that is down does so when it returns. A topic that has the name now is not affected.
+It needs DELETE on the topic, and ALTER on the cluster.
+
+The backup keeps the topic for remote.log.backup.retention.ms. If the records must be gone for good,
+pass --erase-backup, which also works after the grace period and needs your own access to the store.
+In a cluster without a backup, every purge also deletes the remote records of a tiered topic.`,
+		Example: "  stele topic purge orders\n  stele topic purge leaked --erase-backup\n  stele topic purge orders --id q1Sh-9_ISia_zwGINzRvyQ --yes",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
-				// After a preview, a topic that was deleted while the question was open must not be purged too.
-				if list.Topics == nil {
-					var err error
-					if list, err = findDeleted(ctx, client, args[0], id); err != nil {
-						return err
-					}
+			limits := command.Ordinary
+			if c.eraseBackup {
+				limits = command.Unlimited // the store may have millions of objects of the topic
+			}
+			return e.WithClient(cmd, limits, func(ctx context.Context, client *kgo.Client) error {
+				if err := c.find(ctx, cmd, client, args[0]); err != nil {
+					return err
 				}
-				return purgeDeleted(ctx, e, client, args[0], list, confirm.Previewing)
+				if c.confirm.Previewing {
+					return c.preview()
+				}
+				return c.purge(ctx, client)
 			})
 		},
 	}
-	cmd.Flags().StringVar(&id, "id", "", "only the deleted topic with this id")
-	return e.Destructive(cmd, confirm)
+	cmd.Flags().StringVar(&c.id, "id", "", "only the deleted topic with this id")
+	cmd.Flags().BoolVar(&c.eraseBackup, "erase-backup", false, "also erase the topic from the backup, with its history")
+	c.inStore.Register(cmd)
+	return e.Destructive(cmd, &c.confirm)
 }
 
-func purgeDeleted(
-	ctx context.Context, e *command.Env, client *kgo.Client, name string, list topics.DeletedTopics, dryRun bool,
-) error {
-	if dryRun {
-		var changes []string
-		for _, t := range list.Topics {
-			changes = append(changes, fmt.Sprintf("purge %s of the topic %s with the id %s, which was deleted %s, and any backup of it",
-				humanize.Bytes(t.Bytes), name, t.TopicID, command.Age(t.DeletedAt)))
-		}
-		return e.ShowPreview(changes...)
+func (c *purgeCommand) find(ctx context.Context, cmd *cobra.Command, client *kgo.Client, name string) error {
+	if len(c.onDisks)+len(c.inStore.Topics) > 0 {
+		return nil
 	}
-	for _, t := range list.Topics {
-		if err := topics.PurgeDeleted(ctx, client, name, t.TopicID); err != nil {
-			return err
-		}
-		e.PrintLine("The deleted topic %s with the id %s is purged, which frees %s on the brokers' disks.", name,
-			t.TopicID.String(), humanize.Bytes(t.Bytes))
+	list, err := findDeleted(ctx, client, name, c.id)
+	c.onDisks = append([]topics.DeletedTopic{}, list.Topics...)
+	_, isGoneFromDisks := errors.AsType[noLocalCopyError](err)
+	if !c.eraseBackup || (err != nil && !isGoneFromDisks) {
+		return err
 	}
-	if e.Output == "json" {
-		return e.JSON(map[string]any{"purged": list.Topics})
+	if err := c.inStore.Find(ctx, c.Env, cmd, client, name, c.id); err != nil {
+		return err
+	}
+	if isGoneFromDisks && len(c.inStore.Topics) == 0 {
+		return fmt.Errorf("neither the brokers nor the backup have a deleted topic %s; if the topic exists, delete it first", name)
 	}
 	return nil
+}
+
+func (c *purgeCommand) preview() error {
+	var changes []string
+	for _, t := range c.onDisks {
+		changes = append(changes, fmt.Sprintf("purge %s of the topic %s with the id %s, which was deleted %s",
+			humanize.Bytes(t.Bytes), t.Topic, t.TopicID, command.Age(t.DeletedAt)))
+	}
+	for _, t := range c.inStore.Topics {
+		changes = append(changes, fmt.Sprintf("erase the topic %s with the id %s from the backup, so that no restore point has its records",
+			t.Name, t.ID))
+	}
+	return c.ShowPreview(changes...)
+}
+
+func (c *purgeCommand) purge(ctx context.Context, client *kgo.Client) error {
+	for _, t := range c.onDisks {
+		if err := topics.PurgeDeleted(ctx, client, t.Topic, t.TopicID); err != nil {
+			return err
+		}
+		c.PrintLine("The deleted topic %s with the id %s is purged, which frees %s on the brokers' disks.", t.Topic,
+			t.TopicID.String(), humanize.Bytes(t.Bytes))
+	}
+	if err := c.inStore.Run(ctx, c.Env, client); err != nil {
+		return err
+	}
+	if !c.eraseBackup && backupcmd.IsEnabled(ctx, client) {
+		c.PrintLine("The backup keeps what it has of the topic. To erase that too, repeat the command with --erase-backup.")
+	}
+	if c.Output != "json" {
+		return nil
+	}
+	erased := []kafka.UUID{}
+	for _, t := range c.inStore.Topics {
+		erased = append(erased, t.ID)
+	}
+	return c.JSON(map[string]any{"purged": c.onDisks, "erasedFromBackup": erased})
 }
 
 // noLocalCopyError marks the errors of an undelete after which the backup is tried.

@@ -88,7 +88,7 @@ func (s *Snapshot) checkApplicationsWaiting() []Finding {
 	f := Finding{
 		Check: ApplicationsWaiting, Severity: Critical, Fix: "stele backup restore --all",
 		Advice: "restore the cluster, or repeat the restore command if it was interrupted; to go on without the backup, " +
-			"run `stele cluster admit-applications`",
+			"run `stele cluster admit-applications`; `stele recover` shows whether a standby would lose less",
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Tier)) {
 		status := s.Tier[id]
@@ -129,7 +129,7 @@ func (s *Snapshot) checkSecondWriter() []Finding {
 		}
 	}
 	if f.Severity == Critical {
-		f.Advice = "if this is a new cluster that replaces a lost one, run `stele backup restore --all`; otherwise stop the " +
+		f.Advice = "if this is a new cluster that replaces a lost one, run `stele recover`; otherwise stop the " +
 			"cluster that should not go on; " + s.conflictAdvice(anyTopic)
 	}
 	return f.ifAnyNode()

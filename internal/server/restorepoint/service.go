@@ -70,11 +70,21 @@ func (s *Service) Run(ctx context.Context) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { s.watch(ctx) })
+	watching.Go(func() { s.sendHeartbeats(ctx) })
 	for chans.Sleep(ctx, min(checkInterval, s.interval()/10)) {
 		if s.isTaker() {
 			s.takePoints(ctx)
 		}
 		s.answer(s.pendingRequest(), extension.CreatedPoint{Obstacle: "another broker takes the restore points now"}, nil)
+	}
+}
+
+// sendHeartbeats shows in the store that the cluster runs. It has a goroutine of its own, because a point's uploads can take minutes.
+func (s *Service) sendHeartbeats(ctx context.Context) {
+	for range chans.Ticks(ctx, checkInterval) {
+		if s.isTaker() {
+			s.o.Tier.SendHeartbeat(ctx)
+		}
 	}
 }
 

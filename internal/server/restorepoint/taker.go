@@ -130,6 +130,7 @@ func (t *taker) takePoint(ctx context.Context, r *request) error {
 	if err := t.writer.Begin(ctx); err != nil {
 		return err
 	}
+	t.o.Tier.SendHeartbeat(ctx) // a restore waits much longer for an owner that has points, but no heartbeat
 	t.noteStoredPoints()
 	if r != nil {
 		if id, err := findNamed(t.writer.Points(), r.CreatePoint); id != "" || err != nil {

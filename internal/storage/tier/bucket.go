@@ -24,6 +24,8 @@ var ErrCorrupt = document.ErrCorrupt
 //	<cluster id>/<topic id>/<partition>/<start offset>-<leader epoch>-<random>.segment or .page
 //	<cluster id>/<topic id>/<partition>/<start offset>-<leader epoch>-<random>-<time>.saved
 //	<cluster id>/cluster/owner
+//	<cluster id>/cluster/heartbeat
+//	<cluster id>/cluster/checks/<broker id>
 //	<cluster id>/cluster/topics/<topic id>
 //	<cluster id>/cluster/deleted/<topic id>
 //

@@ -49,6 +49,9 @@ const deposedFor = time.Minute
 func (w *worker) lockedOutBy(m *Manifest) error {
 	err := fmt.Errorf("%w: leader epoch %d of store epoch %d; this leader has epoch %d of store epoch %d",
 		ErrFenced, m.Owner.LeaderEpoch, m.Owner.Incarnation, w.role.LeaderEpoch, w.owner().Incarnation)
+	if m.Owner.Incarnation > w.owner().Incarnation {
+		err = w.m.takenOver(w.ctx, err)
+	}
 	if w.lockedOutAt.IsZero() {
 		w.lockedOutAt = time.Now()
 	}

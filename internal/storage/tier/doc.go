@@ -7,7 +7,7 @@
 // claim.go what a new leader does, and compare.go whether two copies are the same. backup.go extends the
 // uploads to all topics and to active segments, and download.go restores from them; see docs/design/backup.md.
 // capture.go uploads a log as it was at a restore point, history.go keeps what earlier points need, and manifest_at.go
-// finds it.
+// finds it. content_check.go reads the objects back, and heartbeat.go shows a restore that the owner still runs.
 //
 // # Invariants
 //

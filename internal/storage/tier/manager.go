@@ -97,6 +97,7 @@ type Manager struct {
 	knownPoints pointCache
 	// emptyClusterWait is why applications wait for as long as the cluster is empty, or nil; see LookForBackup.
 	emptyClusterWait atomic.Pointer[string]
+	heartbeatSent    atomic.Pointer[time.Time]
 
 	mu          sync.Mutex
 	partitions  map[*Partition]bool
@@ -105,6 +106,8 @@ type Manager struct {
 	kept        []log.Discarded     // deleted topics whose objects await the end of the grace period
 	probeErr    error
 	pointErr    error // of the PointWriter
+	checkErr    error // of CheckContents
+	checked     checkState
 	taskFailures
 }
 
@@ -117,6 +120,7 @@ func New(o Options) *Manager {
 		definitions: map[kafka.UUID]*storedDefinition{}, deletions: map[kafka.UUID]bool{},
 		probeErr: errors.New("the store has not responded to the probe yet"),
 	}
+	m.heartbeatSent.Store(&time.Time{})
 	m.admission.turn = make(slots, 1)
 	m.knownPoints.turn = make(slots, 1)
 	m.bucket = Bucket{m.meter, o.Bucket.ClusterID}
@@ -290,11 +294,13 @@ type Stats struct {
 	CacheBytes int64
 	// RemoteBytes, LagBytes and LagSegments are the sums of Status over the partitions that this broker leads.
 	RemoteBytes, LagBytes, LagSegments int64
-	// Failing is the number of background tasks whose last attempt failed: one per partition, the probe and topic
-	// deletion.
+	// Failing is the number of background tasks whose last attempt failed: one per partition, the probe, the content
+	// check and topic deletion.
 	Failing int
 	// Conflicts and Damaged count the Problems of each kind. Conflicts also counts a second writer.
 	Conflicts, Damaged int
+	// CheckedAt is the time of LastCheck.
+	CheckedAt int64
 }
 
 // Stats returns the current statistics.
@@ -305,8 +311,9 @@ func (m *Manager) Stats() Stats {
 	m.mu.Unlock()
 	s := Stats{
 		Requests: m.meter.counts(), UploadedBytes: m.meter.uploaded.Load(), DownloadedBytes: m.meter.downloaded.Load(),
-		CacheBytes: m.chunks.disk.size() + m.chunks.memory.size(), Failing: failing,
+		CacheBytes: m.chunks.disk.size() + m.chunks.memory.size(), Failing: failing, Damaged: len(m.historyProblems()),
 	}
+	s.CheckedAt, _ = m.LastCheck()
 	for _, p := range partitions {
 		status := p.Status()
 		s.RemoteBytes += status.RemoteBytes

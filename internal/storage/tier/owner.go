@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -41,6 +42,14 @@ type Identity struct {
 	Previous *Writer
 	// FirstReplayedOffset is where the search for Previous began in the metadata log. A snapshot has replaced the rest.
 	FirstReplayedOffset int64
+	// Brokers has the IDs of the cluster's registered brokers. It is empty if they are unknown.
+	Brokers []int32
+}
+
+// isOfOtherCluster reports whether the store has writers, and none of them is a broker of the cluster of id.
+func (o *clusterOwner) isOfOtherCluster(id Identity) bool {
+	hasWritten := func(broker int32) bool { return o.Writers[broker] != Writer{} }
+	return len(o.Writers) > 0 && len(id.Brokers) > 0 && !slices.ContainsFunc(id.Brokers, hasWritten)
 }
 
 // succeeds reports whether earlier can be a past process of the broker with the given identity, in its cluster.
@@ -107,7 +116,8 @@ func (o *clusterOwner) admit(id Identity, storeEpoch int64, signed *Writer) (cha
 	if o.Incarnation > storeEpoch {
 		// A restore or `stele backup resolve` has given the store to another cluster.
 		return false, secondWriter("the store was taken over by a cluster of store epoch %d, and this one has "+
-			"store epoch %d; stop this cluster", o.Incarnation, storeEpoch)
+			"store epoch %d; stop the cluster that should not go on, and if that is the other one, run `stele backup resolve` here",
+			o.Incarnation, storeEpoch)
 	}
 	if o.Incarnation < storeEpoch {
 		// The document was lost, or is an old copy. What it says about an earlier store epoch no longer applies.
@@ -126,8 +136,12 @@ func (o *clusterOwner) admit(id Identity, storeEpoch int64, signed *Writer) (cha
 		// Another process has taken this one's place, but the controller still has this one registered.
 		o.Rivals = []Writer{*signed, last}
 		return true, o.rivalry()
+	case signed == nil && o.isOfOtherCluster(id):
+		// A test cluster with other node IDs has the owner's settings. It must not pass for brokers that the owner has added.
+		last = o.Writers[slices.Min(slices.Collect(maps.Keys(o.Writers)))]
+		fallthrough
 	case known && signed == nil && !o.succeeds(id, last):
-		// Another cluster has written under this broker ID. It keeps the store, and learns of this one from Refused.
+		// Another cluster has written to the store. It keeps the store, and learns of this one from Refused.
 		refusal := secondWriter("the store was last written by %s, which this cluster does not know: this cluster "+
 			"was rolled back, emptied or copied, or a copy of it has run; stop the other one if it still runs, and %s",
 			last, resolveAdvice)
@@ -372,4 +386,13 @@ func (m *Manager) mayDelete(ctx context.Context) error {
 	}
 	// A deletion cannot be undone, so it does not rely on an earlier check.
 	return m.admitted(ctx, 0)
+}
+
+// takenOver returns the error for a write that has met an object of a later store epoch. It reads the owner document at once. Until
+// the next periodic check, the broker would otherwise report failing requests without their cause.
+func (m *Manager) takenOver(ctx context.Context, fenced error) error {
+	if verdict := m.admitted(ctx, 0); errors.Is(verdict, ErrFenced) {
+		return verdict
+	}
+	return fenced
 }

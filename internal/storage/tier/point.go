@@ -15,10 +15,10 @@ import (
 
 // The restore points of a cluster are stored as:
 //
-//	<cluster id>/cluster/points/<store epoch>-<sequence>   a Point, which never changes
+//	<cluster id>/cluster/points/<store epoch>-<sequence>   a Point, which only Bucket.Erase changes
 //	<cluster id>/cluster/points/index                      the PointInfo of each point
 //
-// The index saves reading thousands of points to list them. If it is lost, only PointInfo.UnchangedUntil is lost.
+// The index saves reading thousands of points to list them. If it is lost, only UnchangedUntil and ExpiresFrom are lost.
 const (
 	pointsPrefix   = "points/"
 	pointIndexName = pointsPrefix + "index"
@@ -40,6 +40,11 @@ type PointInfo struct {
 	IntervalMs int64 `json:"intervalMs"`
 	// Complete is set if the point has the metadata and all backed-up partitions as they were at one instant (P17).
 	Complete bool `json:"complete,omitempty"`
+	// Erased is set if an operator has erased one of the point's topics from the store. Complete is then no longer set.
+	Erased bool `json:"erased,omitempty"`
+	// ExpiresFrom, unless it is 0, is the time from which the store may lack records of the point, because a topic has a shorter
+	// remote.log.backup.retention.ms than others. That does not apply to the latest complete point. Only the index has it.
+	ExpiresFrom int64 `json:"expiresFrom,omitempty"`
 	// WithoutBackup is set if the cluster only had tiered topics. Such a point is never complete.
 	WithoutBackup bool `json:"withoutBackup,omitempty"`
 	// Topics counts the topics that are backed up or tiered, without the coordinators' topics.
@@ -57,6 +62,8 @@ type Point struct {
 	// Lacks has the partitions whose state at the instant is unknown, although backup applies to them. Such a partition
 	// has a position of another time, usually that of its last upload, or none. Without backup, the tiered partitions are here too.
 	Lacks []kafka.TopicIDPartition `json:"lacks,omitempty"`
+	// ErasedTopics has the topics of Metadata whose records were erased from the store.
+	ErasedTopics []kafka.UUID `json:"erasedTopics,omitempty"`
 }
 
 // SetPosition adds the position of a partition.

@@ -2,6 +2,7 @@ package tier
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -120,6 +122,7 @@ func (w *PointWriter) add(ctx context.Context, point *Point) (expired []string, 
 	}
 	retention := w.m.pointRetention()
 	retention.backupMs = max(retention.backupMs, w.topicRetention(ctx, points))
+	noteShortHistory(points, point, retention.backupMs)
 	if point.Name != "" {
 		// A restore takes such a point just before it marks the point that it reads as in use.
 		retention.pausedUntil = math.MaxInt64
@@ -137,6 +140,22 @@ func (w *PointWriter) add(ctx context.Context, point *Point) (expired []string, 
 	}
 	w.points, w.version = points, version
 	return expired, nil
+}
+
+// noteShortHistory sets ExpiresFrom in the points, if a topic of the latest point has a shorter history than the points are kept for.
+// The time stays even if the topic is deleted or its retention is raised again, which brings no records back.
+func noteShortHistory(points []PointInfo, latest *Point, pointsKeptMs int64) {
+	shortestMs := pointsKeptMs
+	for _, topic := range latest.Metadata.Topics {
+		if topic.BackedUp && !kafka.OwnedByCluster(topic.Name) {
+			shortestMs = min(shortestMs, topic.BackupRetentionMs)
+		}
+	}
+	points[len(points)-1].ExpiresFrom = 0 // its records stay while it is the latest point
+	for i := 0; i < len(points) && shortestMs < pointsKeptMs; i++ {
+		from := saturate.Add(points[i].UnchangedUntil, shortestMs)
+		points[i].ExpiresFrom = min(from, cmp.Or(points[i].ExpiresFrom, from))
+	}
 }
 
 // addLastUploads gives each partition whose leader has supplied no position the offsets that the store has now. A restore
@@ -203,7 +222,7 @@ func (w *PointWriter) withPoint(ctx context.Context, point *Point) ([]PointInfo,
 	if len(points) > 0 {
 		latest := &points[len(points)-1]
 		if latest.Incarnation > point.Incarnation {
-			return nil, fmt.Errorf("%w: restore point %s is of a later store epoch", ErrFenced, latest.ID)
+			return nil, w.m.takenOver(ctx, fmt.Errorf("%w: restore point %s is of a later store epoch", ErrFenced, latest.ID))
 		}
 		// Reading the latest point each time lets an idle cluster replace it if it is damaged.
 		stored, err := w.m.bucket.pointAsTaken(ctx, latest.ID)

@@ -135,7 +135,7 @@ func (m *Manager) Problems(selected func(topic string) bool) (all []Problem) {
 			all = append(all, p.problems()...)
 		}
 	}
-	return all
+	return append(all, slices.DeleteFunc(m.historyProblems(), func(p Problem) bool { return !selected(p.Topic) })...)
 }
 
 // SecondWriter describes another cluster with this one's ID that has written to the store or has tried to, or returns
@@ -194,12 +194,12 @@ func (p *Partition) Name() kafka.TopicPartition {
 	return kafka.TopicPartition{Topic: p.topic, Partition: p.id.Partition}
 }
 
-// Failure returns why the probe has failed, or the last attempt to read or write the restore points. It is empty if
-// neither has.
+// Failure returns why the probe has failed, the last attempt to read or write the restore points, or the last content
+// check. It is empty if none has.
 func (m *Manager) Failure() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if err := cmp.Or(m.probeErr, m.pointErr); err != nil {
+	if err := cmp.Or(m.probeErr, m.pointErr, m.checkErr); err != nil {
 		return err.Error()
 	}
 	return ""

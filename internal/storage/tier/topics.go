@@ -232,7 +232,7 @@ func (m *Manager) purgeDeleted(queued map[kafka.UUID]bool) (wait time.Duration, 
 		if !restorable { // otherwise the next call comes when the controller has forgotten the topic
 			wait = min(wait, saturate.Millis(max(due-now, 1)))
 		}
-		onlyInHistory := !restorable && failure == nil && now >= m.Settings().Grace.End(waiting.Time)
+		onlyInHistory := !restorable && failure == nil && now >= m.graceEnd(id, waiting)
 		if onlyInHistory {
 			continue // `stele discarded purge` does not remove it, so it is not listed there
 		}
@@ -267,23 +267,31 @@ func (m *Manager) applyMarker(ctx context.Context, id kafka.UUID) (_ *deletionMa
 	if _, exists := img.TopicByID(id); exists {
 		return nil, 0, m.dropForeignMarker(ctx, key, marker, img)
 	}
-	if !img.Purged(id) {
-		if due, err = m.purgeTime(ctx, id, marker); err != nil {
-			return marker, due, err
-		}
+	if due, err = m.purgeTime(ctx, id, marker); err != nil {
+		return marker, due, err
 	}
 	// Only the controller ends the time in which a topic can be undeleted, so that no undelete can race with the purge.
 	isKept := img.Restorable(id) || m.o.Now().UnixMilli() < due
-	if isKept && !img.Purged(id) {
+	if isKept {
 		return marker, due, nil
 	}
 	if err = m.mayDelete(ctx); err == nil {
-		err = m.purge(ctx, id)
+		err = m.bucket.deleteTopic(ctx, id)
 	}
 	if err != nil {
 		return marker, due, err
 	}
+	m.o.Logger.Info("deleted the remote objects of a deleted topic", "topicId", id)
 	return nil, 0, nil
+}
+
+// graceEnd returns when the grace period of a deleted topic ends, in Unix ms. A purge ends the grace period, but not the backup's
+// retention: an operator who needs disk space must not lose the backup as well.
+func (m *Manager) graceEnd(id kafka.UUID, marker *deletionMarker) int64 {
+	if m.image.Load().Purged(id) {
+		return 0
+	}
+	return m.Settings().Grace.End(marker.Time)
 }
 
 // purgeTime returns the earliest time at which the objects of a deleted topic may be removed, in Unix ms.
@@ -301,7 +309,7 @@ func (m *Manager) purgeTime(ctx context.Context, id kafka.UUID, marker *deletion
 	due := saturate.Add(marker.Time, topic.BackupRetentionMs)
 	ofCoordinator := kafka.OwnedByCluster(topic.Name)
 	if !topic.BackedUp && !ofCoordinator && topic.BackupRetentionMs == 0 {
-		return settings.Grace.End(marker.Time), nil
+		return m.graceEnd(id, marker), nil
 	}
 	if now < due {
 		return due, nil
@@ -393,35 +401,4 @@ func (b Bucket) hasObjects(ctx context.Context, prefix string) (bool, error) {
 		return true, nil
 	}
 	return false, err
-}
-
-// purge removes a marked topic's objects, then its definition, then the marker.
-func (m *Manager) purge(ctx context.Context, id kafka.UUID) error {
-	var batch []string
-	var failed error
-	flush := func() {
-		failed = cmp.Or(m.bucket.deleteKeys(ctx, batch), failed) // one failure must not block the rest
-		batch = nil
-	}
-	err := m.bucket.Store.List(ctx, m.bucket.TopicPrefix(id), func(o Object) error {
-		batch = append(batch, o.Key)
-		if len(batch) == MaxDeleteKeys {
-			flush()
-		}
-		return ctx.Err()
-	})
-	if err != nil {
-		return fmt.Errorf("list %s: %w", m.bucket.TopicPrefix(id), err)
-	}
-	flush()
-	if failed != nil {
-		return failed // the marker stays, so that some broker tries again
-	}
-	for _, prefix := range [...]string{topicsPrefix, deletedPrefix} {
-		if err := m.bucket.deleteKeys(ctx, []string{m.bucket.ClusterKey(prefix + id.String())}); err != nil {
-			return err
-		}
-	}
-	m.o.Logger.Info("deleted the remote objects of a deleted topic", "topicId", id)
-	return nil
 }
