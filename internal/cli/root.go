@@ -124,8 +124,8 @@ func addCommands(e *command.Env, root *cobra.Command) {
 		serve.NewInitCommand(e), serve.NewCommand(e), serve.NewDevCommand(e, newRoot), serve.NewTempCommand(e),
 		serve.NewReadyCommand(e), serve.NewStorageCommand(e), serve.NewCompatCommand(e), serve.NewPodCommand(e))
 	addGroup("Find out what is wrong",
-		status.NewCommand(e), doctor.NewCommand(e), doctor.NewNotifyCommand(e), doctor.NewEventsCommand(e), clients.NewCommand(e),
-		transactions.NewCommand(e), doctor.NewDebugCommand(e))
+		status.NewCommand(e), doctor.NewCommand(e), backup.NewRecoverCommand(e), doctor.NewNotifyCommand(e), doctor.NewEventsCommand(e),
+		clients.NewCommand(e), transactions.NewCommand(e), doctor.NewDebugCommand(e))
 	addGroup("Manage the cluster",
 		apply.NewCommand(e), brokers.NewClusterCommand(e), topics.NewConfigCommand(e), brokers.NewCommand(e),
 		brokers.NewBalancerCommand(e), partitions.NewCommand(e), brokers.NewQuorumCommand(e))

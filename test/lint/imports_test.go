@@ -149,6 +149,7 @@ var layers = []layer{
 	{"admin/reassign", "chans admin brokers topics metadata", 0},
 	{"admin/skip", "chans admin groups records topics record", 0},
 	{"admin/restore", "chans admin access applications backup brokers groups topics transactions skip call record metadata tier security acl group txn share", 0},
+	{"admin/recovery", "admin backup mirror restore topics tier", 0},
 	{"admin/migrate", "admin brokers mirror reassign events metadata controller txn", 0},
 
 	{"diagnosis/rules", "admin/* events metadata acl balance", noEffects},

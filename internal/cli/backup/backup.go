@@ -277,14 +277,24 @@ func (f *storeFlags) register(cmd *cobra.Command) {
 
 // openBucket opens the store that the flags or the brokers name.
 func openBucket(e *command.Env, cmd *cobra.Command, f storeFlags) (b tier.Bucket, err error) {
-	settings := []string{"remote.log.storage.url=" + f.url}
+	var clusterID string
+	var settings []string
 	if f.url == "" {
 		if err := e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) (err error) {
-			b.ClusterID, settings, err = backup.StoreSettings(ctx, client)
+			clusterID, settings, err = backup.StoreSettings(ctx, client)
 			return err
 		}); err != nil {
 			return b, fmt.Errorf("%w; to name the store, pass --url", err)
 		}
+	}
+	return f.open(cmd.Context(), clusterID, settings)
+}
+
+// open opens the store of --url, or else the store that a cluster's settings locate, each as name=value.
+func (f storeFlags) open(ctx context.Context, clusterID string, settings []string) (b tier.Bucket, err error) {
+	b.ClusterID = clusterID
+	if f.url != "" {
+		settings = []string{"remote.log.storage.url=" + f.url}
 	}
 	if settings, err = f.override(settings); err != nil {
 		return b, err
@@ -301,7 +311,7 @@ func openBucket(e *command.Env, cmd *cobra.Command, f storeFlags) (b tier.Bucket
 	if f.clusterID != "" {
 		b.ClusterID = f.clusterID
 	} else if f.url != "" {
-		ids, err := tier.ClusterIDs(cmd.Context(), b.Store)
+		ids, err := tier.ClusterIDs(ctx, b.Store)
 		if err != nil {
 			return b, fmt.Errorf("list %s: %w", f.url, err)
 		}

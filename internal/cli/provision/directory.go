@@ -102,6 +102,20 @@ func Describe(dir string) (clusterID string, nodes []Node, err error) {
 	return d.ClusterID(), d.nodes, nil
 }
 
+// StoreSettings returns the ID of the cluster of a directory, and the settings that locate its remote store as name=value.
+func StoreSettings(dir string) (clusterID string, settings []string, err error) {
+	d, err := readDirectory(dir)
+	if err != nil {
+		return "", nil, err
+	}
+	for name, value := range valuesOf(d.firstSettings) {
+		if config.IsStoreSetting(name) {
+			settings = append(settings, name+"="+value)
+		}
+	}
+	return d.ClusterID(), settings, nil
+}
+
 // hasOneVoter goes by the settings and not by the directories, some of which the user may have moved to their machines.
 func (d *directory) hasOneVoter() bool {
 	return len(config.SplitList(valuesOf(d.firstSettings)["controller.quorum.voters"])) == 1
