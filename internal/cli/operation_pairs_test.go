@@ -161,6 +161,10 @@ func (b *business) restore() {
 	b.primary.expect(0, "backup restore --all --yes --until "+point)
 	b.primary.expect(0, "cluster resume-retention --yes")
 	b.books = before
+	b.standby.await("doctor", 1)
+	b.standby.expect(0, "mirror follow "+b.primary.name+" --yes")
+	b.awaitBooks(b.standby)
+	b.purgeDiscarded(b.standby)
 }
 
 func (b *business) switchoverCommand() string {

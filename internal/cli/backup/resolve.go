@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/cli/command"
 )
 
-func newTierResolve(e *command.Env) *cobra.Command {
+func newBackupResolve(e *command.Env) *cobra.Command {
 	var store storeFlags
 	var keep string
 	confirm := &command.Confirmation{
@@ -34,13 +34,13 @@ A topic that is only backed up never continues at the remote end. Save the store
 "stele backup restore TOPIC --as NEW-TOPIC", and then pass --keep local. The groups' offsets stay as
 they are with either choice; the earlier restore points still have the store's offsets.
 
-Either choice locks every other cluster out of the store for good. It needs ALTER_CONFIGS on the
-cluster.
+Either choice locks every other cluster out of the store for good, and is rejected while another
+cluster owns the store and runs. It needs ALTER_CONFIGS on the cluster.
 
 ` + storeHelp,
-		Example: `  stele tier resolve
-  stele tier resolve --keep local
-  stele tier resolve orders --keep local`,
+		Example: `  stele backup resolve
+  stele backup resolve --keep local
+  stele backup resolve orders --keep local`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topics []string) error {
 			if keep != "" && keep != "local" && keep != "remote" {
@@ -57,7 +57,7 @@ cluster.
 			defer client.Close()
 			progress := e.ThrottledProgress()
 			resolution, err := restore.PlanResolution(cmd.Context(), client, bucket, restore.ResolveOptions{
-				KeepLocal: keep == "local", Topics: topics,
+				KeepLocal: keep == "local", Topics: topics, Waiting: e.ProgressOnChange(),
 				Progress: func(done, total int) { progress("%d of %d manifests", done, total) },
 			})
 			if err != nil {
