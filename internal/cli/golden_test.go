@@ -50,7 +50,6 @@ var withoutGoldenFile = map[string]string{
 	"mirror pause":        "prints one sentence, and needs a second cluster",
 	"mirror resume":       "prints one sentence, and needs a second cluster",
 	"mirror delete":       "prints one sentence, and needs a second cluster",
-	"mirror reopen":       "prints one sentence, and needs a second cluster",
 	"txn terminate":       "prints one sentence, and needs an open transaction",
 	"txn abort":           "prints one sentence, and needs a hanging transaction",
 	"debug bundle":        "prints sizes and counts that differ in each run",
@@ -257,7 +256,7 @@ func (s *session) recordSettings() {
 	s.record("cluster features upgrade group.version=1 --dry-run")
 	s.record("cluster resume-retention --yes")
 	s.record("cluster admit-applications --yes")
-	s.record("tier resolve")
+	s.record("backup resolve")
 }
 
 func (s *session) recordSecurity() {

@@ -85,7 +85,8 @@ func readDirectory(dir string) (*directory, error) {
 		return nil, fmt.Errorf("%s has no nodes: pass the --dir that `stele init` has written", dir)
 	}
 	slices.SortFunc(d.nodes, func(a, b Node) int { return a.ID - b.ID })
-	if d.site, err = ReadSite(dir); err != nil {
+	d.site, err = ReadSite(dir)
+	if err != nil {
 		return nil, err
 	}
 	d.site.share(d.nodes)
@@ -100,6 +101,20 @@ func Describe(dir string) (clusterID string, nodes []Node, err error) {
 		return "", nil, err
 	}
 	return d.ClusterID(), d.nodes, nil
+}
+
+// StoreSettings returns the ID of the cluster of a directory, and the settings that locate its remote store as name=value.
+func StoreSettings(dir string) (clusterID string, settings []string, err error) {
+	d, err := readDirectory(dir)
+	if err != nil {
+		return "", nil, err
+	}
+	for name, value := range valuesOf(d.firstSettings) {
+		if config.IsStoreSetting(name) {
+			settings = append(settings, name+"="+value)
+		}
+	}
+	return d.ClusterID(), settings, nil
 }
 
 // hasOneVoter goes by the settings and not by the directories, some of which the user may have moved to their machines.

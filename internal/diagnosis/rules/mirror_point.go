@@ -21,7 +21,7 @@ func (l mirrorLink) unfinishedPromotion() Finding {
 		Check: MirrorPromotionUnfinished, Severity: Critical,
 		Summary: fmt.Sprintf("a forced promotion of the link %s is unfinished", l.Name),
 		Advice: "unless it is still running, repeat the command stele mirror promote --force; to follow the source again " +
-			"instead, run stele mirror resume with --topic for each of these topics",
+			"instead, run stele mirror follow",
 	}
 	for _, t := range l.topics {
 		if t.State == extension.MirrorPromoting {

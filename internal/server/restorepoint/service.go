@@ -28,6 +28,8 @@ type Options struct {
 	CurrentImage func(context.Context) (*metadata.Image, error)
 	// Send calls Service.Step on another broker.
 	Send func(ctx context.Context, broker int32, step extension.PointStep) (extension.PointStepResult, error)
+	// LinkPoint returns the restore point of one of this cluster's links, or nil. Only a cluster with mirrors needs it.
+	LinkPoint func(link string) *extension.StoredPoint
 	// IntervalWithoutBackup is remote.log.storage.snapshot.interval.ms.
 	IntervalWithoutBackup time.Duration
 	// Credentials includes SCRAM credentials and sensitive settings in the points.
@@ -45,6 +47,8 @@ type Service struct {
 	o           Options
 	participant participant
 	requested   chan struct{} // signals a new request
+	// slowest is the latest result of holdTogether. It belongs to the goroutine of Run.
+	slowest time.Duration
 
 	mu            sync.Mutex
 	request       *request // nil unless a request awaits its answer
@@ -70,11 +74,21 @@ func (s *Service) Run(ctx context.Context) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { s.watch(ctx) })
+	watching.Go(func() { s.sendHeartbeats(ctx) })
 	for chans.Sleep(ctx, min(checkInterval, s.interval()/10)) {
 		if s.isTaker() {
 			s.takePoints(ctx)
 		}
 		s.answer(s.pendingRequest(), extension.CreatedPoint{Obstacle: "another broker takes the restore points now"}, nil)
+	}
+}
+
+// sendHeartbeats shows in the store that the cluster runs. It has a goroutine of its own, because a point's uploads can take minutes.
+func (s *Service) sendHeartbeats(ctx context.Context) {
+	for range chans.Ticks(ctx, checkInterval) {
+		if s.isTaker() {
+			s.o.Tier.SendHeartbeat(ctx)
+		}
 	}
 }
 
