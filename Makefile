@@ -245,7 +245,7 @@ migration: ## Kafka to Stele and back, a move by mirroring, and an upgrade from 
 upgrade: ## only the rolling upgrade from the previous release, or from STELE_PREVIOUS_COMMIT or STELE_PREVIOUS_BINARY
 	$(TEST) -tags interop,invariants -v -run '^TestRollingUpgrade$$' ./test/compat/interop/migration
 
-registry: ## the schema registry Karapace on a node; clones it from GitHub, and needs Python 3.12 to 3.14
+registry: ## the schema registry against Karapace and Apache Avro; clones Karapace from GitHub, and needs Python 3.12 to 3.14 and Maven
 	$(TEST) -tags interop,invariants -v ./test/compat/interop/registry
 
 browser: ## the web console in headless Chromium; SCREENSHOTS=dir saves its pages

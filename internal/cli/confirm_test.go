@@ -20,11 +20,12 @@ var destructiveCommands = []string{
 	"backup resolve", "token expire", "topic delete", "topic purge", "txn abort", "txn terminate", "user delete",
 	"cluster admit-applications", "cluster resume-retention", "config set", "group skip", "topic alter", "topic trim",
 	"clients purge", "discarded purge", "group reset-offsets", "log salvage", "partition salvage", "partition throttle",
-	"cluster serve-alone", "init rotate", "user finish-rotation", "user rotate",
+	"cluster serve-alone", "init rotate", "user finish-rotation", "user rotate", "schema delete",
 }
 
 // harmlessNames are the last words of the commands that only read, add something, or change what can be changed back.
-var harmlessNames = strings.Fields(`acknowledge add adopt archive-metadata bash bundle cancel check compat consume create
+var harmlessNames = strings.Fields(`compare import level register
+	acknowledge add adopt archive-metadata bash bundle cancel check compat consume create
 	describe dev disable disconnect dump enable events execute explain find find-hanging fish format get history info list
 	demote log-dirs logins maintenance pause plan powershell prepare converge produce producers ready renew report restart resume serve
 	set show status temp test undelete undo update use verify zsh`)

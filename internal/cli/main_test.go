@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	backupcmd "github.com/stelelog/stele/internal/cli/backup"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/schemaregistry"
 	"github.com/stelelog/stele/internal/node/webconsole"
 	"github.com/stelelog/stele/internal/telemetry/profiles"
 	"github.com/stelelog/stele/test/harness"
@@ -97,7 +98,7 @@ func startFor(ctx context.Context, dir string, set ...string) (*node.Node, error
 	defer cancel()
 	n, err := node.Start(ctx, c, slog.New(slog.DiscardHandler),
 		node.Options{Profiles: profiles.Handler(), Console: webconsole.New, Stores: backupcmd.Stores,
-			FS: steadyDisk{vfs.OS()}})
+			Registry: schemaregistry.New, FS: steadyDisk{vfs.OS()}})
 	if err != nil {
 		return nil, err
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/schemaregistry"
 	"github.com/stelelog/stele/internal/node/webconsole"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -61,7 +62,9 @@ func startWith(t testing.TB, newConsole func(node.ConsoleOptions) (node.Console,
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	log := new(harness.LockedBuffer)
-	n, err := node.Start(ctx, c, slog.New(slog.NewTextHandler(log, nil)), node.Options{Console: newConsole, Release: "9.8.7"})
+	n, err := node.Start(ctx, c, slog.New(slog.NewTextHandler(log, nil)), node.Options{
+		Console: newConsole, Registry: schemaregistry.New, Release: "9.8.7",
+	})
 	must(t, err)
 	t.Cleanup(n.Stop)
 	must(t, n.Ready(ctx))

@@ -2,6 +2,7 @@ package payload
 
 import (
 	"encoding/json"
+	"maps"
 	"math/big"
 )
 
@@ -67,6 +68,17 @@ func (s *jsonSchema) Named(keyword string) map[string]*JSONSchema {
 		return nil
 	}
 	return s.named[keyword]
+}
+
+// Size returns the number of keywords of a schema that is not nil.
+func (s *jsonSchema) Size() int { return len(s.keywords) }
+
+// WithType returns a copy of a schema that has the keyword type, in which that names only one type.
+func (s *jsonSchema) WithType(name string) *JSONSchema {
+	narrowed := *s
+	narrowed.keywords = maps.Clone(s.keywords)
+	narrowed.keywords["type"] = name
+	return &narrowed
 }
 
 // JSONTypeOf returns the type of a parsed value as JSON Schema names it.

@@ -114,6 +114,14 @@ func (c jsonComparison) implies(wanted condition, writer *payload.JSONSchema, pa
 
 // fitsABranch returns why no branch of a reader's anyOf or oneOf accepts all values of writer.
 func (c jsonComparison) fitsABranch(wanted condition, writer *payload.JSONSchema, path string) []Problem {
+	// Each type of "type": ["null", "string"] may fit another branch.
+	if types := listOf(writer, "type"); len(types) > 1 && c.spend(len(types)*writer.Size()) {
+		var problems []Problem
+		for _, name := range typesOf(writer) {
+			problems = join(problems, c.fitsABranch(wanted, writer.WithType(name), path))
+		}
+		return problems
+	}
 	var closest []Problem
 	for _, branch := range wanted.branches() {
 		if !c.spend(1) {

@@ -121,7 +121,7 @@ settings start with schema.registry.ssl.`,
 	flags.StringVarP(&o.user, "user", "u", "", "authenticate with this user name and a password")
 	flags.StringVar(&o.mechanism, "mechanism", "SCRAM-SHA-512", "for --user: SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN")
 	flags.StringVar(&o.passwordFile, "password-file", "", "file whose first line is the password")
-	flags.StringVar(&o.registry, "schema-registry", "", "URL of the cluster's schema registry")
+	flags.StringVar(&o.registry, "schema-registry", "", "URL of a schema registry to use instead of the cluster's own")
 	flags.StringArrayVarP(&o.set, "set", "s", nil, "client setting name=value; may be repeated")
 	flags.BoolVar(&o.replace, "replace", false, "replace the profile if it exists")
 	return cmd

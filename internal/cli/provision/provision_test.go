@@ -237,3 +237,13 @@ func TestInstallScriptRejectsTheMachineOfAnotherNode(t *testing.T) {
 		}
 	}
 }
+
+func TestEachNodeServesTheSchemaRegistryUnlessItIsTurnedOff(t *testing.T) {
+	for set, want := range map[string][2]string{"num.partitions=1": {":8081", ":18081"}, "schema.registry.listen=": {"", ""}} {
+		dir := create(t, Options{Placement: on("a", "b", "c"), Set: []string{set}})
+		_, err := Add(dir, on("d:19092"), "", time.Now())
+		check(t, err)
+		wantSettings(t, dir, "node-1", "schema.registry.listen="+want[0])
+		wantSettings(t, dir, "node-4", "schema.registry.listen="+want[1])
+	}
+}

@@ -49,9 +49,9 @@ func NewConsumeCommand(e *command.Env) *cobra.Command {
 --output json print one JSON object per record, from which "produce --format json" restores
 the record exactly.
 
-Avro, Protobuf and JSON Schema records are printed as JSON if the profile or --schema-registry
-names a registry, or --value-schema a file. A record that cannot be decoded is printed as
-bytes, with the reason.
+Avro, Protobuf and JSON Schema records are printed as JSON, with the schemas of the cluster's
+registry. The profile or --schema-registry can name another registry, and --value-schema a file.
+A record that cannot be decoded is printed as bytes, with the reason.
 
 If retention, an unclean election, a recreated topic or the group moves the position, the
 old offset, the new offset and the cause are printed to standard error. A partition that

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/bufbuild/protocompile/parser"
 	"github.com/bufbuild/protocompile/reporter"
@@ -27,7 +28,10 @@ const keepOldRecords = "log.retention.ms=-1"
 
 func TestConfluentSerializers(t *testing.T) {
 	t.Parallel()
-	checkSerializers(t, newTarget(t, keepOldRecords).Addr())
+	registry := harness.FreeAddr(t)
+	node := &harness.Server{Dir: t.TempDir(), Settings: []string{keepOldRecords, "schema.registry.listen=" + registry}, Timeout: time.Minute}
+	node.Run(t)
+	checkSerializers(t, node.Addr, "http://"+registry)
 }
 
 func TestConfluentSerializersOnKafka(t *testing.T) {
@@ -40,7 +44,7 @@ func TestConfluentSerializersOnKafka(t *testing.T) {
 	if err := kafka.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	checkSerializers(t, kafka.Addr())
+	checkSerializers(t, kafka.Addr(), fakeRegistry(t))
 }
 
 const orderProto = `syntax = "proto3"; package shop; import "google/type/money.proto";
@@ -65,9 +69,9 @@ func orderDescriptor(t *testing.T) string {
 	return base64.StdEncoding.EncodeToString(descriptor)
 }
 
-func checkSerializers(t *testing.T, bootstrap string) {
+func fakeRegistry(t *testing.T) (url string) {
 	registry := srfake.New()
-	defer registry.Close()
+	t.Cleanup(registry.Close)
 	// Python registers a Protobuf schema as a descriptor, which a real registry converts to text.
 	registry.Intercept(func(_ http.ResponseWriter, r *http.Request) (handled bool) {
 		if r.Method == http.MethodPost && strings.HasPrefix(r.URL.Path, "/subjects/protobuf-") {
@@ -76,12 +80,16 @@ func checkSerializers(t *testing.T, bootstrap string) {
 		}
 		return false
 	})
+	return registry.URL()
+}
+
+func checkSerializers(t *testing.T, bootstrap, registryURL string) {
 	env, err := pythonEnv()
 	if err != nil {
 		t.Fatal(err)
 	}
 	script := exec.CommandContext(t.Context(), filepath.Join(env, "bin", "python"), "python/serializers.py",
-		harness.MustBinary(t), bootstrap, registry.URL(), orderDescriptor(t))
+		harness.MustBinary(t), bootstrap, registryURL, orderDescriptor(t))
 	if out, err := script.CombinedOutput(); err != nil {
 		t.Errorf("serializers.py: %v, want success:\n%s", err, out)
 	}

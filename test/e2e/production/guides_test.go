@@ -30,8 +30,8 @@ var otherPages = map[string]string{
 
 // notYetRun has the guides for production that no test follows on the production cluster, with what tests them instead.
 var notYetRun = map[string]string{
-	"console.md":         "has no commands; a test logs in and opens the pages, and make browser uses them in Chromium",
-	"schema-registry.md": "make registry runs it without logins; issue 88 replaces it",
+	"console.md": "has no commands; a test logs in and opens the pages, and make browser uses them in Chromium",
+	"schema-registry.md#Use another registry": "make registry runs it without logins",
 }
 
 // A name is a page, such as "backup.md", or a section with commands, such as "backup.md#Watch it".

@@ -57,6 +57,7 @@ var nodeProbes = []probe{
 	}},
 	{"inter.broker.listener.name=INTERNAL", twoListeners + protocolMap, 2, traces("n2>n1:9094 Fetch")},
 	{"http.listen=n1:9644", "", 1, func(c *cluster) bool { return c.get("/livez") != "" }},
+	{"schema.registry.listen=n1:9644", "", 1, func(c *cluster) bool { return c.get("/subjects") == "[]" }},
 	{"metrics.max.topics=0", "http.listen=n1:9644", 1, func(c *cluster) bool {
 		c.write(1, message{})
 		return !strings.Contains(c.get("/metrics"), `topic="t"`)

@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/schemaregistry"
 	"github.com/stelelog/stele/internal/node/webconsole"
 	"github.com/stelelog/stele/internal/telemetry/profiles"
 	"github.com/stelelog/stele/test/harness/virtual"
@@ -93,6 +94,7 @@ func (c *cluster) customize(id int, n *virtual.Node, options *node.Options) erro
 		return nil
 	})
 	options.Now, options.Store, options.Profiles, options.Console = c.now, c.store(), profiles.Handler(), webconsole.New
+	options.Registry = schemaregistry.New
 	options.Listen = func(network, addr string) (net.Listener, error) {
 		l, err := n.Host.Listen(network, addr)
 		return tracedListener{l, c}, err

@@ -63,6 +63,7 @@ var topicProbes = []probe{
 		advance(1)
 		return expires(c)
 	}},
+	{"schema.id.validation=value", "", 1, func(c *cluster) bool { return errors.Is(c.produce(sized(10)), kerr.InvalidRecord) }},
 	{"segment.bytes=1048576", "", 1, rolls(2, 600_000)},
 	{"segment.index.bytes=36", "", 1, rolls(8, 5000)},
 	{"segment.ms=3600000", "", 1, func(c *cluster) bool {

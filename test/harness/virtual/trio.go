@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/schemaregistry"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/sim/simnet"
@@ -95,6 +96,7 @@ func startTrio(t *testing.T, network *simnet.Network, bucket *vfs.Mem, firstID i
 	}
 	c.Customize = func(id int, n *Node, options *node.Options) error {
 		options.Store = tier.NewDirectory(c.Bucket, "/")
+		options.Registry = schemaregistry.New
 		options.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 			conn, err := n.Host.Dial(ctx, network, address)
 			if err != nil || !strings.HasSuffix(address, ":9093") {

@@ -1,3 +1,3 @@
-// Package registry tests that Karapace, a schema registry that stores its data in Kafka, runs on Stele. The test needs
-// the build tag interop; see `make registry`.
+// Package registry has the foreign judges of the schema registry: Karapace, which shares its topic's format, and Apache Avro's Java
+// library. The tests need the build tag interop, and run in `make registry`.
 package registry

@@ -54,9 +54,9 @@ func await(t *testing.T, status int, url, schema string) (body string) {
 	return body
 }
 
-// TestKarapaceKeepsItsSchemasInStele registers schemas, restarts both servers, and reads the schemas back. The web
-// console then decodes a record with one of them, and the guide's commands encode and decode another.
-func TestKarapaceKeepsItsSchemasInStele(t *testing.T) {
+// The built-in registry begins the topic. Karapace continues it, across a restart of both servers. The web console then decodes a record
+// with one of its schemas, and the guide's commands encode and decode another. At last the built-in registry takes the topic back.
+func TestKarapaceAndTheBuiltInRegistryTakeOverEachOthersTopic(t *testing.T) {
 	install := exec.Command("./karapace.sh")
 	install.Stderr = os.Stderr
 	out, err := install.Output()
@@ -64,8 +64,9 @@ func TestKarapaceKeepsItsSchemasInStele(t *testing.T) {
 	home, dir := strings.TrimSpace(string(out)), t.TempDir()
 	broker, console, port := harness.FreeAddr(t), harness.FreeAddr(t), harness.FreePort(t)
 	registry := fmt.Sprint("http://127.0.0.1:", port)
+	builtIn := "http://" + harness.FreeAddr(t)
 
-	blocks := harness.CodeBlocks(t, "../../../../docs/how-to/schema-registry.md", "")
+	blocks := harness.CodeBlocks(t, "../../../../docs/how-to/schema-registry.md", "Use another registry")
 	local := strings.NewReplacer("10.0.0.1:9092", broker, "10.0.0.5", "127.0.0.1", "8081", fmt.Sprint(port),
 		"FACTOR=3", "FACTOR=1", "python3 -m", "exec python3 -m")
 	must(t, os.Symlink(harness.MustBinary(t), filepath.Join(dir, "stele")))
@@ -84,9 +85,10 @@ func TestKarapaceKeepsItsSchemasInStele(t *testing.T) {
 	listeners := fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://%s", broker, harness.FreeAddr(t))
 	start := func() {
 		must(t, node.Start(filepath.Join(dir, "data"), listeners, "http.listen="+console,
-			"console.schema.registry.url="+registry))
+			"console.schema.registry.url="+registry, "schema.registry.listen="+strings.TrimPrefix(builtIn, "http://")))
 		_, err := node.WaitReady(timeout)
 		must(t, err)
+		await(t, http.StatusOK, builtIn+"/subjects/early-value/versions", `{"type":"enum","name":"Early","symbols":["A"]}`)
 		karapace, err = harness.StartProcess(shell(0), log)
 		must(t, err)
 	}
@@ -107,7 +109,9 @@ func TestKarapaceKeepsItsSchemasInStele(t *testing.T) {
 		return registered.ID
 	}
 	start()
+	harness.Contains(t, await(t, http.StatusOK, registry+"/schemas/ids/1", ""), "Early")
 	first := register(item)
+	harness.Contains(t, await(t, http.StatusUnprocessableEntity, builtIn+"/subjects/late-value/versions", `"int"`), "another schema registry")
 
 	karapace.Kill()
 	must(t, node.Stop(timeout))
@@ -137,4 +141,9 @@ func TestKarapaceKeepsItsSchemasInStele(t *testing.T) {
 	if want := strings.TrimSpace(blocks[2].Text); err != nil || !strings.Contains(string(out), want) {
 		t.Errorf("the guide's commands ended with %v, and printed:\n%s\nwant %s", err, out, want)
 	}
+
+	karapace.Kill()
+	harness.Contains(t, await(t, http.StatusOK, builtIn+versions, schema(item)), fmt.Sprintf(`{"id":%d,"version":1,`, first))
+	harness.Contains(t, await(t, http.StatusOK, builtIn+"/subjects/payments-value/versions/1", ""), "google.type.Money")
+	harness.Contains(t, await(t, http.StatusOK, builtIn+"/subjects/late-value/versions", `"int"`), `{"id":5,`)
 }
