@@ -113,7 +113,8 @@ func (h *httpPart) serveRegistry(w http.ResponseWriter, r *http.Request, large c
 	if r.ContentLength != 0 {
 		control := http.NewResponseController(w)
 		_ = control.SetReadDeadline(time.Now().Add(registryTransferTimeout)) // fails only if closed
-		if request.Body, err = io.ReadAll(http.MaxBytesReader(w, r.Body, maxRegistryBody)); err != nil {
+		request.Body, err = io.ReadAll(http.MaxBytesReader(w, r.Body, maxRegistryBody))
+		if err != nil {
 			return registryFailure(http.StatusRequestEntityTooLarge, fmt.Sprintf("the request must have at most %d bytes, and "+
 				"arrive within %v", maxRegistryBody, registryTransferTimeout))
 		}

@@ -44,7 +44,8 @@ func (t Transport) RoundTrip(r *http.Request) (_ *http.Response, err error) {
 	request := extension.RegistryRequest{Method: r.Method, Target: r.URL.RequestURI()}
 	if r.Body != nil {
 		defer r.Body.Close()
-		if request.Body, err = io.ReadAll(r.Body); err != nil {
+		request.Body, err = io.ReadAll(r.Body)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -26,7 +26,8 @@ func (c Client) ReadAll(ctx context.Context, progress func(format string, args .
 		return nil, err
 	}
 	contents := &Contents{Levels: map[string]string{}, deleted: map[subjectVersion]bool{}}
-	if contents.Levels[""], err = c.Level(ctx, "", true); err != nil {
+	contents.Levels[""], err = c.Level(ctx, "", true)
+	if err != nil {
 		return nil, err
 	}
 	isRead := map[subjectVersion]bool{}
