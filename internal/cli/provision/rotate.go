@@ -220,8 +220,9 @@ func (r *Rotation) trustNewKeys(now time.Time) error {
 	}
 	r.editAdminFile(changed, "sasl.jaas.config", properties.JAASConfig(Mechanism, AdminUser, r.AdminPassword))
 	r.giveEachNode(changed, loginCAFile, r.LoginCA+r.OldLoginCA)
+	admin := firstUserEntry(AdminUser, r.AdminPassword)
 	err := r.editEachNode(changed, func(n Node, settings string) string {
-		settings = withFirstUser(settings, AdminUser, r.AdminPassword)
+		settings = withFirstUser(settings, AdminUser, admin)
 		if !n.hasNoBrokersListener {
 			return settings
 		}

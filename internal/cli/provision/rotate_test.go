@@ -162,3 +162,12 @@ func TestARenewalGivesTheLoginOfANodeItsNewAddresses(t *testing.T) {
 		check(t, verify(t, files["node-1/"+loginFile], files[loginCAFile], host))
 	}
 }
+
+func TestAllNodesGiveAnEmptyClusterTheSameCredentials(t *testing.T) {
+	for step, files := range rotateAll(t, create(t, Options{Placement: on("a", "b", "c")}), "", false) {
+		credentials := func(node string) string { return valuesOf(files[node+"/"+SettingsFile])["initial.scram.credentials"] }
+		if first, second := credentials("node-1"), credentials("node-2"); first == "" || first != second {
+			t.Errorf("after step %d, two nodes have the credentials %s and %s, want the same", step, first, second)
+		}
+	}
+}

@@ -115,7 +115,7 @@ listener.name.brokers.ssl.truststore.location=${config.dir}/login-ca.pem
 func SecuritySettings(passwords map[string]string) string {
 	text := securitySettings
 	for _, user := range slices.Sorted(maps.Keys(passwords)) {
-		text = withFirstUser(text, user, passwords[user])
+		text = withFirstUser(text, user, firstUserEntry(user, passwords[user]))
 	}
 	if password, byPassword := passwords[NodeUser]; byPassword {
 		text = withSettings(text, map[string]string{
@@ -126,19 +126,21 @@ func SecuritySettings(passwords map[string]string) string {
 	return text
 }
 
-// withFirstUser returns settings in which initial.scram.credentials has the hash of a password for a user. An empty password
-// removes the user.
-func withFirstUser(text, user, password string) string {
+// firstUserEntry returns an entry of initial.scram.credentials with the hash of a password. All nodes must get the same entry: a
+// restore recognizes the password of an empty cluster by its salt, and would otherwise leave a revoked password in place.
+func firstUserEntry(user, password string) string {
+	salt := []byte(rand.Text())
+	salted := authn.SaltPassword(int8(kadm.ScramSha512), password, salt, scramIterations)
+	return fmt.Sprintf("%s=[name=%s,iterations=%d,salt=%s,saltedpassword=%s]", Mechanism, user, scramIterations,
+		base64.StdEncoding.EncodeToString(salt), base64.StdEncoding.EncodeToString(salted))
+}
+
+// withFirstUser returns settings in which initial.scram.credentials has these entries for a user, in place of any others.
+func withFirstUser(text, user string, entries ...string) string {
 	const setting = "initial.scram.credentials"
 	isOfUser := func(entry string) bool { return strings.Contains(entry, "[name="+user+",") }
-	entries := slices.DeleteFunc(config.SplitPrincipals(valuesOf(text)[setting]), isOfUser)
-	if password != "" {
-		salt := []byte(rand.Text())
-		salted := authn.SaltPassword(int8(kadm.ScramSha512), password, salt, scramIterations)
-		entries = append(entries, fmt.Sprintf("%s=[name=%s,iterations=%d,salt=%s,saltedpassword=%s]", Mechanism, user,
-			scramIterations, base64.StdEncoding.EncodeToString(salt), base64.StdEncoding.EncodeToString(salted)))
-	}
-	return withSettings(text, map[string]string{setting: strings.Join(entries, ";")})
+	ofOthers := slices.DeleteFunc(config.SplitPrincipals(valuesOf(text)[setting]), isOfUser)
+	return withSettings(text, map[string]string{setting: strings.Join(append(ofOthers, entries...), ";")})
 }
 
 // The next three functions lead from logins by password to logins by certificate. In a running cluster, every node must have the
@@ -165,7 +167,7 @@ func withoutNodePassword(text string) string {
 	text = withSettings(text, map[string]string{"super.users": strings.Join(superUsers, ";")})
 	text = strings.Replace(text, `# Every connection needs a password. The nodes log in to each other as the user "node".`,
 		passwordsComment, 1)
-	text = withFirstUser(text, NodeUser, "")
+	text = withFirstUser(text, NodeUser)
 	return editSettings(text, func(name string) (line string, isEdited bool) {
 		return "", name == "sasl.jaas.config" || strings.HasPrefix(name, "sasl.mechanism.")
 	})
