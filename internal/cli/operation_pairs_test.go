@@ -200,10 +200,12 @@ func (b *business) failOver() {
 // awaitPointAfter waits until a forced promotion would keep everything that was written and committed before a time.
 func (b *business) awaitPointAfter(at time.Time) {
 	harness.Eventually(b.t, time.Minute, 200*time.Millisecond, func() error {
-		r := b.standby.run("mirror promote " + b.primary.name + " --force --dry-run --output json")
-		var plan struct{ RestorePointTimestamp int64 }
-		err := json.Unmarshal([]byte(r.out), &plan)
-		return harness.Expect(err == nil && plan.RestorePointTimestamp > at.UnixMilli(), "want a restore point after %v, got %+v", at, r)
+		r := b.standby.run("mirror status " + b.primary.name + " --output json")
+		var status struct {
+			Links [1]struct{ RestorePoint struct{ Timestamp int64 } }
+		}
+		err := json.Unmarshal([]byte(r.out), &status)
+		return harness.Expect(err == nil && status.Links[0].RestorePoint.Timestamp > at.UnixMilli(), "want a restore point after %v, got %+v", at, r)
 	})
 }
 

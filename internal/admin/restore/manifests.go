@@ -136,7 +136,10 @@ func (r *Restore) readPartition(ctx context.Context, t *RestoredTopic, p *Restor
 		p.lastEpoch = e.Epoch
 	}
 	for _, e := range slices.Concat(m.Pages, m.Entries) {
-		p.expiresFrom = min(p.expiresFrom, e.MaxTimestamp)
+		// A gap or a hole has no time. It would look as old as 1970, and the topic would lose its retention limit.
+		if !e.IsOnlyGap() && !e.Lost() {
+			p.expiresFrom = min(p.expiresFrom, e.MaxTimestamp)
+		}
 	}
 	if r.o.TakesOver() && hasPosition && p.Start < p.End {
 		// The history can serve the point without the live manifest, but the new leader must claim that.

@@ -1,6 +1,7 @@
 package restore_test
 
 import (
+	"testing/synctest"
 	"context"
 	"errors"
 	"testing"
@@ -74,5 +75,23 @@ func TestARestoreThatReplacesATopicGoesOnWhenABrokerCrashes(t *testing.T) {
 		c.Must(c.Client.ProduceSync(c.T.Context(), &kgo.Record{Topic: name, Value: []byte("later")}).FirstErr())
 		c.Commit(name, name, 2)
 		return restoring(c, name, restore.Options{Topics: []string{name}, Replace: true})
+	})
+}
+
+func TestARestoredTopicKeepsItsRetentionIfAnEarlierRestoreHasLeftAGap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := virtual.NewTrio(t, backupSettings...)
+		backUp(c, "orders")
+		replace := restore.Options{Topics: []string{"orders"}, Replace: true}
+		c.Must(restoring(c, "orders", replace).Run(t.Context(), c.Client))
+		_, err := backup.CreateRestorePoint(t.Context(), c.Client, "with-gap", nil)
+		c.Must(err)
+		replace.Point, replace.Progress = "with-gap", func(string, int, int) {}
+		bucket := tier.Bucket{Store: tier.NewDirectory(c.Bucket, "/"), ClusterID: c.Node(1).ClusterID()}
+		planned, err := restore.Plan(t.Context(), c.Client, bucket, replace)
+		c.Must(err)
+		if lifted := planned.Topics[0].Lifted; len(lifted) > 0 {
+			t.Errorf("the restore would remove the limits %v, want none for records that are seconds old", lifted)
+		}
 	})
 }

@@ -60,9 +60,9 @@ type Entry struct {
 // them.
 func (e Entry) Lost() bool { return e.Object == "" }
 
-// isOnlyGap reports whether the entry has nothing but a gap. Retention deletes it only together with the records that follow,
+// IsOnlyGap reports whether the entry has nothing but a gap. Retention deletes it only together with the records that follow,
 // because the positions in a gap must stay in range (P20).
-func (e Entry) isOnlyGap() bool {
+func (e Entry) IsOnlyGap() bool {
 	return e.Size == record.HeaderSize && e.MaxTimestamp < 0 && e.End-e.Start >= extension.MinGap
 }
 
@@ -478,7 +478,7 @@ func (m *Manifest) retainedStart(
 			if !limit.expires(e, size, nowMs) {
 				return false
 			}
-			if !e.isOnlyGap() {
+			if !e.IsOnlyGap() {
 				start = e.End
 			}
 			size -= e.Size

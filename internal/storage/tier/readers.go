@@ -47,7 +47,7 @@ func (r *readerWait) limit(m *Manifest, expired offsetRange, tail []Entry, nowMs
 		if e.End <= expired.from || e.End > expired.to {
 			continue
 		}
-		if e.isOnlyGap() {
+		if e.IsOnlyGap() {
 			continue
 		}
 		until := r.end(e, m.End())
