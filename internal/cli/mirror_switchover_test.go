@@ -3,6 +3,8 @@ package cli
 import (
 	"context"
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -137,5 +139,26 @@ func TestAClosedClusterSaysHowToFinishASwitchoverBack(t *testing.T) {
 		mirrors := mirror.Mirrors{Links: []extension.MirrorLinkStatus{{Name: "west", SourceClusterID: "west-id", State: state}}}
 		_, advice := mirrors.DescribeHandover(closed)
 		harness.Contains(t, advice, want)
+	}
+}
+
+func TestRedriveSendsWhatTheOldPrimaryHasDiscarded(t *testing.T) {
+	t.Parallel()
+	east, west := mirroredSites(t)
+	west.expect(2, "mirror promote east --force --exact --keep-all --yes", "either")
+	west.expect(0, "mirror promote east --force --keep-all --yes")
+	east.expect(0, "produce orders")
+	east.expect(2, "mirror follow west --source "+west.addr, "1 offset", "pass --yes")
+	east.expect(0, "mirror follow west --yes --source "+west.addr)
+	east.awaitStatus("has caught up")
+
+	west.expect(1, "redrive orders --discarded --yes", "no broker keeps")
+	ofEast := filepath.Join(t.TempDir(), "east.properties")
+	if err := os.WriteFile(ofEast, []byte("bootstrap.servers="+east.addr), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	t.Log(west.expect(0, "redrive orders --discarded --yes --source-command-config "+ofEast, "1 record"))
+	if got := west.expect(0, "consume orders --stop-at-end"); !strings.HasPrefix(got, "record\nrecord\n") {
+		t.Errorf("the west has %q, want the mirrored and the discarded record", got)
 	}
 }

@@ -45,7 +45,8 @@ func Follow(ctx context.Context, client *kgo.Client, spec MirrorSpec, options Pr
 			return f, err
 		}
 	}
-	if f.MirrorDemoted, err = Demote(ctx, client, spec.Name, options, dryRun); err != nil {
+	f.MirrorDemoted, err = Demote(ctx, client, spec.Name, options, dryRun)
+	if err != nil {
 		return f, err
 	}
 	var stopped []string

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -77,6 +79,9 @@ func (s standby) awaitValues(topic, want string) {
 	})
 }
 
+// pass lets virtual time go by.
+func pass(d time.Duration) { <-time.After(d) }
+
 func write(c *virtual.Trio, topic, value string) {
 	c.T.Helper()
 	client := c.NewClient(kgo.DisableIdempotentWrite())
@@ -116,7 +121,7 @@ func restoreFromBackup(c *virtual.Trio, options restore.Options) *restore.Restor
 func TestRestorePointsCompleteWhileABrokerIsFarAway(t *testing.T) {
 	withPair(t, func(s standby) {
 		s.Network.Delay(3, 40*time.Millisecond)
-		time.Sleep(time.Second)
+		pass(time.Second)
 		write(s.source, orders, "late")
 		s.awaitPoint()
 		takePoint(s.source, "far")
@@ -141,7 +146,7 @@ func (s standby) bulkFallsBehind() {
 	write(s.source, bulk, "lost")
 	write(s.source, orders, "late")
 	s.source.Commit("shop", orders, 2)
-	time.Sleep(10 * time.Second)
+	pass(10 * time.Second)
 	s.loseSource()
 }
 
@@ -212,6 +217,49 @@ func TestACompletePointOfAStandbysBackupIsAStateOfItsSource(t *testing.T) {
 	})
 }
 
+func TestAStandbysBackupHasWholeTransactions(t *testing.T) {
+	for _, lag := range []time.Duration{0, 3 * time.Second} {
+		withPair(t, func(s standby) {
+			t := s.T
+			s.source.CreateTopic("balances", 0, "cleanup.policy=compact")
+			s.awaitPoint()
+			producer := s.source.NewClient(kgo.TransactionalID("bank"))
+			var bank sync.WaitGroup
+			bank.Go(func() {
+				for i := range 100 {
+					transfer := []*kgo.Record{{Topic: "balances", Key: fmt.Append(nil, i), Value: []byte("t")}}
+					for partition := range int32(3) {
+						transfer = append(transfer, &kgo.Record{Topic: orders, Partition: partition, Value: []byte("t")})
+					}
+					err := errors.Join(producer.BeginTransaction(), producer.ProduceSync(t.Context(), transfer...).FirstErr(),
+						producer.EndTransaction(t.Context(), kgo.TryCommit))
+					if err != nil {
+						t.Errorf("transfer %d: %v, want no error", i, err)
+						return
+					}
+					pass(50 * time.Millisecond)
+				}
+			})
+			pass(2 * time.Second)
+			for _, id := range s.IDs {
+				s.Network.Hold(2, id, lag) // the partitions of one broker fall behind
+			}
+			pass(time.Second)
+			takePoint(s.Trio, "busy")
+			bank.Wait()
+			s.LoseAllDisks()
+			restoreFromBackup(s.Trio, restore.Options{Point: "busy"})
+			for transfers := 1; transfers < 100; transfers++ {
+				if s.ExpectValues("balances", strings.TrimSpace(strings.Repeat("t ", transfers))) == nil {
+					s.Must(s.ExpectValues(orders, allValues+strings.Repeat(" t", 3*transfers)))
+					return
+				}
+			}
+			t.Error("want some of the transfers to be restored, and not all")
+		})
+	}
+}
+
 func TestTheStandbyFollowsARestoreAndItsUndo(t *testing.T) {
 	withPair(t, func(s standby) {
 		s.source.Commit("shop", orders, 1)
@@ -238,7 +286,7 @@ func TestTheStandbyFollowsARestoreAndItsUndo(t *testing.T) {
 func deleteTopic(c *virtual.Trio, name string) (deleted topics.DeletedTopic) {
 	_, err := c.Admin.DeleteTopic(c.T.Context(), name)
 	c.Must(err)
-	time.Sleep(20 * time.Second) // the standby learns of the deletion
+	pass(20 * time.Second) // the standby learns of the deletion
 	list, err := topics.ListDeleted(c.T.Context(), c.Client, name)
 	c.Must(err)
 	return list.Topics[len(list.Topics)-1]
@@ -273,7 +321,7 @@ func TestTheStandbyKeepsATopicThatWasOnlyCreatedAgainUntilItIsToldToFollow(t *te
 	withPair(t, func(s standby) {
 		deleteTopic(s.source, orders)
 		s.source.CreateTopic(orders, 1)
-		time.Sleep(time.Minute)
+		pass(time.Minute)
 		s.Must(s.ExpectValues(orders, allValues))
 		_, err := mirror.Follow(s.T.Context(), s.Client, linkTo(s.source, east), mirror.PromoteOptions{}, false)
 		s.Must(err)
@@ -302,7 +350,7 @@ func TestTheRecordsThatEitherClusterDiscardsCanBeSentAgainOnce(t *testing.T) {
 			s.Must(producer.ProduceSync(s.T.Context(), &kgo.Record{Topic: orders, Value: []byte(value)}).FirstErr())
 			s.Must(producer.EndTransaction(s.T.Context(), outcome))
 		}
-		time.Sleep(10 * time.Second)
+		pass(10 * time.Second)
 		_, err := mirror.ForcePromotion(s.T.Context(), s.Client, east, mirror.ForceOptions{Exact: true})
 		s.Must(errors.Join(err, s.ExpectValues(orders, allValues)))
 		s.sendDiscarded(s.Trio)
@@ -311,7 +359,7 @@ func TestTheRecordsThatEitherClusterDiscardsCanBeSentAgainOnce(t *testing.T) {
 		write(s.source, orders, "stray")
 		_, err = mirror.Follow(s.T.Context(), s.source.Client, linkTo(s.Trio, "west"), mirror.PromoteOptions{}, false)
 		s.Must(err)
-		time.Sleep(20 * time.Second)
+		pass(20 * time.Second)
 		s.sendDiscarded(s.source)
 		s.Must(s.ExpectValues(orders, allValues+" committed stray"))
 	})

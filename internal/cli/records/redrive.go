@@ -96,7 +96,8 @@ func runRedrive(e *command.Env, cmd *cobra.Command, c *redriveCommand) error {
 	defer client.Close()
 	if c.keeper != "" {
 		other := &command.Env{Err: e.Err, CommandConfig: c.keeper, Abort: e.Abort}
-		if options.Keeper, _, err = other.Connect(command.Invocation(ctx, nil).Flags()); err != nil {
+		options.Keeper, _, err = other.Connect(command.Invocation(ctx, nil).Flags())
+		if err != nil {
 			return err
 		}
 		defer options.Keeper.Close()
