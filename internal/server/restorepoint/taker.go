@@ -130,6 +130,7 @@ func (t *taker) takePoint(ctx context.Context, r *request) error {
 	if err := t.writer.Begin(ctx); err != nil {
 		return err
 	}
+	t.o.Tier.SendHeartbeat(ctx) // a restore waits much longer for an owner that has points, but no heartbeat
 	t.noteStoredPoints()
 	if r != nil {
 		if id, err := findNamed(t.writer.Points(), r.CreatePoint); id != "" || err != nil {
@@ -224,7 +225,7 @@ func (t *taker) planNext(instant time.Time, succeeded bool) {
 func (t *taker) noteStoredPoints() {
 	backedUpUntil := int64(-1)
 	for _, info := range slices.Backward(t.writer.Points()) {
-		// The points of an earlier store epoch may have a history that a restore or `stele tier resolve` has replaced.
+		// The points of an earlier store epoch may have a history that a restore or `stele backup resolve` has replaced.
 		if info.Incarnation == t.planned.storeEpoch && (info.Complete || !t.planned.backsUp) {
 			backedUpUntil = info.UnchangedUntil
 			break
