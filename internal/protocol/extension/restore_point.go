@@ -51,6 +51,8 @@ type PointPartition struct {
 	End         int64 `json:"end"`
 	// LastEpoch is the leader epoch of the record before End, or -1.
 	LastEpoch int32 `json:"lastEpoch"`
+	// ReliedTo is as in MirrorLog. Only the response to UploadPoint has it.
+	ReliedTo int64 `json:"reliedTo,omitempty"`
 }
 
 // CreatePoint asks for a complete restore point with a name. A client repeats it until the response has an ID.

@@ -177,9 +177,10 @@ func (a *attempt) readLinkPoints(img *metadata.Image) (mirrored []extension.Sour
 	return mirrored
 }
 
-// atLinkPoint returns the position of a partition that the backup restores, given the captured position. It returns why the
+// atLinkPoint returns the position of a partition that the backup restores, given the position during the hold. It returns why the
 // result is no state of the source, or "".
-func (a *attempt) atLinkPoint(id kafka.TopicIDPartition, captured tier.Position) (_ tier.Position, problem string) {
+func (a *attempt) atLinkPoint(id kafka.TopicIDPartition, held extension.PointPartition, reliedTo int64) (_ tier.Position, problem string) {
+	captured := tier.Position{Start: held.Start, End: held.End, LastEpoch: held.LastEpoch}
 	topic, isMirror := a.mirrors[id.TopicID]
 	atPoint := topic.Position(id.Partition)
 	switch {
@@ -189,6 +190,8 @@ func (a *attempt) atLinkPoint(id kafka.TopicIDPartition, captured tier.Position)
 		return captured, topic.Lacking
 	case atPoint.End > captured.End:
 		return captured, "the link has just completed a later restore point"
+	case atPoint.End < min(reliedTo, captured.End):
+		return captured, "it was compacted with records from after the link's restore point"
 	case atPoint.End <= captured.Start:
 		return tier.Position{Start: atPoint.End, End: atPoint.End, LastEpoch: -1}, ""
 	}
@@ -339,7 +342,7 @@ func (a *attempt) addPosition(point *tier.Point, topic string, id kafka.TopicIDP
 	case leader.uploaded != nil && !uploaded:
 		return fmt.Sprintf("broker %d has not uploaded %s", leader.id, name)
 	}
-	restored, mirrorProblem := a.atLinkPoint(id, tier.Position{Start: position.Start, End: position.End, LastEpoch: position.LastEpoch})
+	restored, mirrorProblem := a.atLinkPoint(id, position, leader.uploaded[id].ReliedTo)
 	point.SetPosition(id, restored)
 	switch {
 	case point.WithoutBackup:

@@ -249,9 +249,11 @@ func (p *participant) uploadOne(own *part, c capture) {
 	if c.Upload(own.ctx) != nil {
 		return // the partition reports its own failures
 	}
+	uploaded := c.describe()
+	uploaded.ReliedTo = c.ReliedTo()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	own.uploaded = append(own.uploaded, c.describe())
+	own.uploaded = append(own.uploaded, uploaded)
 	delete(p.awaited, c.partition.Name())
 }
 

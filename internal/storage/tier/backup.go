@@ -212,6 +212,10 @@ func (w *worker) addSegment(m *Manifest, v *log.View, limit int64) error {
 	var needsEnd int64
 	if w.tiering == backupOnly && sealed.Compacted {
 		needsEnd = v.HighWatermark // compaction has used no record or marker from there on
+		if w.role.Mirror {
+			// A restore point ends a mirror below its high watermark, so it needs the exact bound. 0 would mean no compaction.
+			needsEnd = max(sealed.ReliedTo, 1)
+		}
 	}
 	object, err := w.uploadSealed(sealed, needsEnd)
 	if err != nil {

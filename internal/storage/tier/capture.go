@@ -145,6 +145,13 @@ func settled(role Role, v *log.View) bool {
 // Position returns the captured offsets.
 func (c *Capture) Position() Position { return c.position }
 
+// ReliedTo returns the present log.View.ReliedTo. After Upload, the backup can also be cut between that offset and the Position.
+func (c *Capture) ReliedTo() int64 {
+	_, _, v := c.p.replica.State()
+	defer v.Release()
+	return v.ReliedTo()
+}
+
 // LeaderEpoch returns the leader epoch in which the log was captured.
 func (c *Capture) LeaderEpoch() int32 { return c.role.LeaderEpoch }
 
