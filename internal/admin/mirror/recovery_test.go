@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -217,47 +218,74 @@ func TestACompletePointOfAStandbysBackupIsAStateOfItsSource(t *testing.T) {
 	})
 }
 
-func TestAStandbysBackupHasWholeTransactions(t *testing.T) {
-	for _, lag := range []time.Duration{0, 3 * time.Second} {
-		withPair(t, func(s standby) {
-			t := s.T
-			s.source.CreateTopic("balances", 0, "cleanup.policy=compact")
-			s.awaitPoint()
-			producer := s.source.NewClient(kgo.TransactionalID("bank"))
-			var bank sync.WaitGroup
-			bank.Go(func() {
-				for i := range 100 {
-					transfer := []*kgo.Record{{Topic: "balances", Key: fmt.Append(nil, i), Value: []byte("t")}}
-					for partition := range int32(3) {
-						transfer = append(transfer, &kgo.Record{Topic: orders, Partition: partition, Value: []byte("t")})
-					}
-					err := errors.Join(producer.BeginTransaction(), producer.ProduceSync(t.Context(), transfer...).FirstErr(),
-						producer.EndTransaction(t.Context(), kgo.TryCommit))
-					if err != nil {
-						t.Errorf("transfer %d: %v, want no error", i, err)
-						return
-					}
-					pass(50 * time.Millisecond)
-				}
-			})
-			pass(2 * time.Second)
-			for _, id := range s.IDs {
-				s.Network.Hold(2, id, lag) // the partitions of one broker fall behind
+// startBank makes 20 transfers a second at the source, until stop is called. Each is a transaction with a record in the compacted
+// topic balances, and in each partition of orders.
+func (s standby) startBank() (stop func()) {
+	s.source.CreateTopic("balances", 0, "cleanup.policy=compact")
+	s.awaitPoint()
+	producer := s.source.NewClient(kgo.TransactionalID("bank"))
+	ctx := s.T.Context()
+	var isStopped atomic.Bool
+	var bank sync.WaitGroup
+	bank.Go(func() {
+		for i := 0; !isStopped.Load() && !s.T.Failed(); i++ {
+			transfer := []*kgo.Record{{Topic: "balances", Key: fmt.Append(nil, i), Value: []byte("t")}}
+			for partition := range int32(3) {
+				transfer = append(transfer, &kgo.Record{Topic: orders, Partition: partition, Value: []byte("t")})
 			}
-			pass(time.Second)
-			takePoint(s.Trio, "busy")
-			bank.Wait()
-			s.LoseAllDisks()
-			restoreFromBackup(s.Trio, restore.Options{Point: "busy"})
-			for transfers := 1; transfers < 100; transfers++ {
-				if s.ExpectValues("balances", strings.TrimSpace(strings.Repeat("t ", transfers))) == nil {
-					s.Must(s.ExpectValues(orders, allValues+strings.Repeat(" t", 3*transfers)))
-					return
-				}
+			err := errors.Join(producer.BeginTransaction(), producer.ProduceSync(ctx, transfer...).FirstErr(),
+				producer.EndTransaction(ctx, kgo.TryCommit))
+			if err != nil {
+				s.T.Errorf("transfer %d: %v, want no error", i, err)
 			}
-			t.Error("want some of the transfers to be restored, and not all")
-		})
+			pass(50 * time.Millisecond)
+		}
+	})
+	return func() {
+		isStopped.Store(true)
+		bank.Wait()
 	}
+}
+
+// expectWholeTransfers checks that the standby has at least so many transfers, and no part of another transfer.
+func (s standby) expectWholeTransfers(atLeast int) {
+	s.T.Helper()
+	for transfers := atLeast; transfers < atLeast+100; transfers++ {
+		if s.ExpectValues("balances", strings.TrimSpace(strings.Repeat("t ", transfers))) == nil {
+			s.Must(s.ExpectValues(orders, allValues+strings.Repeat(" t", 3*transfers)))
+			return
+		}
+	}
+	s.T.Errorf("want at least %d transfers: %v", atLeast, s.ExpectValues("balances", ""))
+}
+
+func TestTopicsThatGoOnWithoutALaggingTopicHaveWholeTransactions(t *testing.T) {
+	withPair(t, func(s standby) {
+		declare(s.source, loader, extension.Application{Name: "bank", Writes: []string{orders, "balances"}, TransactionalIDs: []string{"bank"}})
+		defer s.startBank()()
+		s.pause(bulk)
+		write(s.source, bulk, "lost")
+		pass(10 * time.Second)
+		_, err := mirror.ForcePromotion(s.T.Context(), s.Client, east, mirror.ForceOptions{})
+		s.Must(err)
+		s.expectWholeTransfers(110)
+	})
+}
+
+func TestAStandbysBackupHasWholeTransactions(t *testing.T) {
+	withPair(t, func(s standby) {
+		stop := s.startBank()
+		pass(2 * time.Second)
+		for _, id := range s.IDs {
+			s.Network.Hold(2, id, 3*time.Second) // the partitions of one broker fall behind
+		}
+		pass(time.Second)
+		takePoint(s.Trio, "busy")
+		stop()
+		s.LoseAllDisks()
+		restoreFromBackup(s.Trio, restore.Options{Point: "busy"})
+		s.expectWholeTransfers(1)
+	})
 }
 
 func TestTheStandbyFollowsARestoreAndItsUndo(t *testing.T) {

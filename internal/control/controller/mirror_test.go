@@ -218,7 +218,7 @@ func TestAFailedTopicRewindsOnlyOnRequestAndFollowsOnceAllPartitionsHave(t *test
 	k.expectState(extension.MirrorFollowing)
 	k.expectEpochs(100_006, 100_006)
 
-	k.sourceShows(extension.MirrorSourceNews{Failure: &extension.MirrorFailure{Cause: extension.MirrorSourceRecreated}})
+	k.sourceShows(extension.MirrorSourceNews{Failure: &extension.MirrorFailure{Cause: extension.MirrorSourceDeleted}})
 	k.act(extension.MirrorTruncate, ErrInvalidRequest)
 }
 

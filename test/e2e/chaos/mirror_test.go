@@ -48,7 +48,7 @@ func TestFailoverAndFailback(t *testing.T) {
 		}
 	}
 	atPrimary.awaitMore(100)
-	t.Log(standby.command([]string{"mirror", "promote", "--yes", "site", "--force"}))
+	t.Log(standby.command([]string{"mirror", "promote", "--yes", "site", "--force", "--exact"}))
 	atStandby := startNumberedWrites(standby, "standby")
 	atStandby.awaitMore(100)
 	acknowledged := atPrimary.stop()
