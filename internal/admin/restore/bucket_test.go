@@ -3,6 +3,7 @@ package restore_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -143,6 +144,18 @@ func TestARestoreWaitsOnlyBrieflyForALostCluster(t *testing.T) {
 	}
 }
 
+func TestARestoreDoesNotTakeItsOwnHeartbeatsForThoseOfTheOldCluster(t *testing.T) {
+	withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
+		c.LoseAllDisks()
+		// Without the owner document, the store admits the empty cluster.
+		c.Must(bucketOf(c).Store.Delete(t.Context(), []string{bucketOf(c).ClusterKey("owner")}))
+		c.Must(topics.AdmitApplications(t.Context(), c.Client))
+		time.Sleep(15 * time.Second)
+		c.Must(runRestore(c, restore.Options{Point: "orders"}))
+		c.Must(c.ExpectValues("orders", allOrders))
+	})
+}
+
 func TestAClusterThatHasLostItsBucketSaysSoAndCanTakeItBack(t *testing.T) {
 	withBackedUpOrders(t, func(t *testing.T, production *virtual.Trio) {
 		test := production.TestCluster(1, backupSettings...)
@@ -180,6 +193,46 @@ func TestAPurgeFreesTheDisksAndLeavesTheBackupAlone(t *testing.T) {
 		time.Sleep(time.Minute)
 		c.Must(runRestore(c, restore.Options{Topics: []string{"orders"}, Point: "orders"}))
 		c.Must(c.ExpectValues("orders", allOrders))
+	})
+}
+
+func TestPointsThatLackAnErasedTopicAreNotCompleteAndStillServeTheRest(t *testing.T) {
+	withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
+		ctx, bucket := t.Context(), bucketOf(c)
+		backUp(c, "leaked")
+		beforeErasure, id := time.Now(), topicID(c, "leaked")
+		if erasable, err := restore.FindErasable(ctx, c.Client, bucket, "leaked"); err != nil || len(erasable) > 0 {
+			t.Fatalf("got %v (%v), want a topic that exists not to be erasable", erasable, err)
+		}
+		_, err := topics.Delete(ctx, c.Client, "leaked")
+		c.Must(err)
+		c.Must(topics.PurgeDeleted(ctx, c.Client, "leaked", id))
+		rehearsal := c.TestCluster(1, append(slices.Clone(backupSettings), "remote.log.storage.read.only=true")...)
+		_, err = restore.FindErasable(ctx, rehearsal.Client, bucket, "orders")
+		expectError(t, err, "does not own the store")
+
+		erasable, err := restore.FindErasable(ctx, c.Client, bucket, "leaked")
+		c.Must(err)
+		c.Must(restore.Erase(ctx, c.Client, bucket, erasable, func(int, int) {}))
+		takePoint(c, "later") // the taker must not write its old index again
+		if left := objectsOf(c, bucket.TopicPrefix(id), ""); len(left) > 0 {
+			t.Errorf("the bucket still has %v, want the topic erased", left)
+		}
+		points, err := bucket.Points(ctx)
+		c.Must(err)
+		for _, point := range points {
+			if want := point.Name != "leaked"; point.Name != "" && point.Complete != want {
+				t.Errorf("point %s is complete: %t, want %t", point.Name, point.Complete, want)
+			}
+		}
+		expectError(t, runRestore(c, restore.Options{Topics: []string{"leaked"}, Point: "leaked"}), "erased from the backup")
+		c.Must(runRestore(c, restore.Options{Topics: []string{"orders"}, As: "copy", UntilMs: beforeErasure.UnixMilli()}))
+		c.Must(c.ExpectValues("copy", allOrders))
+
+		c.LoseAllDisks()
+		expectError(t, runRestore(c, restore.Options{Point: "leaked"}), "leaked were erased", "--accept-loss")
+		c.Must(runRestore(c, restore.Options{Point: "leaked", AcceptLoss: true}))
+		c.Must(errors.Join(c.ExpectValues("orders", allOrders), c.ExpectValues("leaked", "")))
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -18,11 +19,15 @@ const (
 	maxOwnerWait = 5 * time.Minute
 )
 
-// checkOwnerStopped returns an error that ends with advice, if the cluster that owns the store is running. To find out, it may watch
-// the owner's heartbeat for 20 seconds. waiting may be nil.
+// checkOwnerStopped returns an error that ends with advice, if a cluster other than own owns the store and is running. To find out,
+// it may watch the owner's heartbeat for 20 seconds. waiting may be nil.
 //
 // No option skips this check, because it would become a habit. An owner that cannot be stopped can be denied access to the store.
-func checkOwnerStopped(ctx context.Context, bucket tier.Bucket, waiting admin.Progress, advice string) error {
+func checkOwnerStopped(ctx context.Context, own backup.TierStatus, bucket tier.Bucket, waiting admin.Progress, advice string) error {
+	// The broker with the lowest ID sends the heartbeats. So they are this cluster's own, as when an earlier run has taken over.
+	if len(own.Brokers) > 0 && own.Brokers[0].Admitted {
+		return nil
+	}
 	first, err := bucket.Heartbeat(ctx)
 	silence := saturate.Millis(2 * first.IntervalMs)
 	if err != nil || time.Since(time.UnixMilli(first.Time)) > silence+maxClockError {
@@ -51,11 +56,6 @@ func (r *Restore) checkMayTakeOver(ctx context.Context) error {
 	if !r.o.TakesOver() {
 		return nil
 	}
-	stored, err := r.bucket.Incarnation(ctx)
-	isOwnerSinceEarlierRun := r.Incarnation > 0 && r.Incarnation == stored
-	if err != nil || isOwnerSinceEarlierRun {
-		return err
-	}
-	return checkOwnerStopped(ctx, r.bucket, r.o.Waiting, "to try a restore, set remote.log.storage.read.only=true on the nodes "+
+	return checkOwnerStopped(ctx, r.status, r.bucket, r.o.Waiting, "to try a restore, set remote.log.storage.read.only=true on the nodes "+
 		"of this cluster, restart them, and run `stele backup restore --all --rehearse`")
 }

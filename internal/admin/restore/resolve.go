@@ -47,8 +47,7 @@ type Resolution struct {
 	client *kgo.Client
 	bucket tier.Bucket
 	o      ResolveOptions
-	// hasOtherOwner is set if this cluster cannot be the sender of the store's heartbeats.
-	hasOtherOwner bool
+	status backup.TierStatus
 }
 
 // ResolvedPartition is a partition whose leader has the offsets below LocalEnd, and the store those below RemoteEnd.
@@ -80,8 +79,7 @@ func PlanResolution(ctx context.Context, client *kgo.Client, bucket tier.Bucket,
 	for _, b := range status.Brokers {
 		r.SecondWriter, r.Fenced = cmp.Or(r.SecondWriter, b.SecondWriter), r.Fenced || b.Fenced
 	}
-	// The broker with the lowest ID sends the heartbeats.
-	r.hasOtherOwner = len(status.Brokers) > 0 && status.Brokers[0].Fenced
+	r.status = status
 	topics, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, o.Topics...)
 	if err = cmp.Or(err, topics.Error()); err != nil {
 		return nil, admin.WrapError("list topics", err)
@@ -140,11 +138,9 @@ func (r *Resolution) Run(ctx context.Context) (err error) {
 	if err := topics.ChangeState(ctx, r.client, "assign the store to the cluster", extension.StateChange{}); err != nil {
 		return err
 	}
-	if r.hasOtherOwner {
-		const advice = "if this is a test cluster, give it a store of its own, or set remote.log.storage.read.only=true on its nodes"
-		if err := checkOwnerStopped(ctx, r.bucket, r.o.Waiting, advice); err != nil {
-			return err
-		}
+	const advice = "if this is a test cluster, give it a store of its own, or set remote.log.storage.read.only=true on its nodes"
+	if err := checkOwnerStopped(ctx, r.status, r.bucket, r.o.Waiting, advice); err != nil {
+		return err
 	}
 	r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
 	if err != nil {

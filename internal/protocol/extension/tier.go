@@ -45,6 +45,8 @@ type TierBroker struct {
 	// changes nothing in the store because of it.
 	SecondWriter string `json:"secondWriter,omitempty"`
 	Fenced       bool   `json:"fenced,omitempty"`
+	// Admitted is set once the store has accepted this process as one of its writers, and until it is fenced.
+	Admitted bool `json:"admitted,omitempty"`
 	// ReadOnly is remote.log.storage.read.only.
 	ReadOnly bool `json:"readOnly,omitempty"`
 	// BackupIntervalMs is 0 if backup is off. Overdue is set if RecoveryPoint is older than that.

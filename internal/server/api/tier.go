@@ -47,6 +47,7 @@ func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.
 		b.Enabled, b.URL, b.Incarnation = true, a.Config.String(config.RemoteLogStorageURL), a.Tier.Settings().Incarnation
 		b.RecoveryPoint, b.Obstacle, b.Overdue = points.RecoveryPoint, points.Obstacle, points.Overdue
 		b.Error = a.Tier.Failure()
+		b.Admitted = a.Tier.Admitted()
 		b.CheckedAt, b.CheckedBytes = a.Tier.LastCheck()
 		b.SecondWriter, b.Fenced = a.Tier.SecondWriter()
 		b.ReadOnly = a.Config.Bool(config.RemoteLogStorageReadOnly)

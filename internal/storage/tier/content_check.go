@@ -81,7 +81,7 @@ func (c *checker) step(ctx context.Context, mayCheck bool) error {
 	m, led := c.m, c.m.claimedPartitions()
 	hasWork := len(led) > 0 || len(c.Damaged) > 0
 	// The partitions report a store that is down or has another owner.
-	if !hasWork || m.admission.current().signed == nil || m.writable(ctx) != nil {
+	if !hasWork || !m.Admitted() || m.writable(ctx) != nil {
 		return nil
 	}
 	key := m.bucket.ClusterKey(fmt.Sprint("checks/", m.o.Identity().Broker))

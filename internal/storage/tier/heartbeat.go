@@ -34,8 +34,7 @@ func (m *Manager) SendHeartbeat(ctx context.Context) {
 	// The caller's ticks come a little early or late, and must not skip a heartbeat.
 	isDue := time.Since(*m.heartbeatSent.Load()) >= interval*9/10
 	// writable would sign the owner document, which a new cluster with the wrong store must not do.
-	hasSigned := m.admission.current().signed != nil
-	if !isDue || !hasSigned || m.writable(ctx) != nil {
+	if !isDue || !m.Admitted() || m.writable(ctx) != nil {
 		return
 	}
 	began := time.Now()

@@ -148,6 +148,12 @@ func (m *Manager) SecondWriter() (description string, lockedOut bool) {
 	return check.conflict(), check.verdict != nil
 }
 
+// Admitted reports whether this process has signed the owner document, and may still write. It sends no request to the store.
+func (m *Manager) Admitted() bool {
+	check := m.admission.current()
+	return check.signed != nil && check.verdict == nil
+}
+
 // Discarded returns the remote records that are kept for the grace period: those of deleted topics, with partition -1,
 // and those that were removed from the partitions that this broker leads. Dir is a key or a prefix in the store.
 func (m *Manager) Discarded() []log.Discarded {
