@@ -38,6 +38,36 @@ func TestRestoreOnNewMachines(t *testing.T) {
 	})
 }
 
+func TestRestoreAfterAnAttackWithTheClustersOwnCredentials(t *testing.T) {
+	options := withoutDeployment
+	options.LockedBucket = true
+	run(t, options, func(c *production.Cluster) {
+		saved := time.Now()
+		c.Sh("stele backup create before-the-attack")
+		c.Suite.AwaitProgress()
+		c.Suite.AcrossRestore(func() time.Time {
+			beforeAttack := time.Now().UTC().Format(time.RFC3339Nano)
+			c.Destroy(east.Hosts...)
+			c.Sh(`for key in $(rclone lsf -R --files-only --include '**/cluster/points/*' s3:my-bucket/stele); do
+    echo ransom | rclone rcat s3:my-bucket/stele/$key
+done
+rclone delete s3:my-bucket/stele`)
+			c.MustFail("rclone delete --s3-versions --retries 1 s3:my-bucket/stele", "WORM protected")
+			c.MustFail("stele backup verify --url s3://my-bucket/stele --cluster-id "+clusterID, "the store has no backup")
+
+			c.Follow("backup.md", "If the bucket was attacked", "2026-03-01T09:30:00Z", beforeAttack, "mine", clusterID)
+			c.Sh("stele recover", "The cluster does not respond", "backup restore --all")
+			for _, host := range east.Hosts {
+				c.Boot(host)
+			}
+			c.Sh("for n in 1 2 3; do production/node-$n/install.sh node$n; done")
+			c.Follow("backup.md", "Restore the cluster")
+			return saved
+		})
+		c.Follow("lost.md", "Something is lost")
+	})
+}
+
 func TestUndoOfADeployment(t *testing.T) { run(t, withoutDeployment, undoADeployment) }
 
 func undoADeployment(c *production.Cluster) {

@@ -68,7 +68,7 @@ func newCluster(t testing.TB, binary string, options Options) *Cluster {
 	if options.Package != "" {
 		options.Binary = c.useRealSSH(options.Package)
 	}
-	c.startS3()
+	c.startS3(options.LockedBucket)
 	c.receiver = startReceiver(c)
 	c.Cleanup(c.shutDown)
 
@@ -90,16 +90,31 @@ func newCluster(t testing.TB, binary string, options Options) *Cluster {
 	return c
 }
 
-func (c *Cluster) startS3() {
+func (c *Cluster) startS3(isLocked bool) {
 	var err error
-	c.S3, err = s3server.Start(c.Context(), c.world, OperatorAddress)
-	c.must(err)
+	if isLocked {
+		c.S3, err = s3server.StartLocked(c.Context(), c.world, OperatorAddress, bucket)
+		c.must(err)
+		c.addRclone()
+	} else {
+		c.S3, err = s3server.Start(c.Context(), c.world, OperatorAddress)
+		c.must(err)
+		c.must(os.Mkdir(c.BucketDir(), 0o755))
+	}
 	c.Cleanup(c.S3.Stop)
-	c.must(os.Mkdir(c.BucketDir(), 0o755))
 	c.Setenv("AWS_ENDPOINT_URL", c.S3.Endpoint)
 	c.Setenv("AWS_REGION", s3server.Region)
 	c.Setenv("AWS_ACCESS_KEY_ID", s3server.AccessKey)
 	c.Setenv("AWS_SECRET_ACCESS_KEY", s3server.SecretKey)
+}
+
+// addRclone gives the operator rclone with the remote s3, which has the cluster's own credentials.
+func (c *Cluster) addRclone() {
+	tools, err := s3server.LockTools(c.Context())
+	c.must(err)
+	c.must(os.Symlink(filepath.Join(tools, "rclone"), filepath.Join(c.world, "bin", "rclone")))
+	c.WriteFile("rclone.conf", "[s3]\ntype = s3\nprovider = Minio\nenv_auth = true\nendpoint = "+c.S3.Endpoint+"\n")
+	c.Setenv("RCLONE_CONFIG", c.Path("rclone.conf"))
 }
 
 // BucketDir returns the directory in which the S3 server has one file for each object of the bucket.

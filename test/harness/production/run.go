@@ -38,6 +38,8 @@ import (
 type Options struct {
 	// Standby adds a cluster from `stele init --standby-of`, and gives the client files [SharedName]. The test creates the link.
 	Standby bool
+	// LockedBucket puts the backup on MinIO, in a bucket with versioning and object lock. The operator has rclone, with the remote s3.
+	LockedBucket bool
 	// Without names the applications of the suite that do not run.
 	Without []string
 	// Binary is the path of the stele that runs `stele init`, and with which the machines begin. The default is the current build.
@@ -59,7 +61,7 @@ func Run(t *testing.T, options Options, test func(c *Cluster)) {
 	t.Helper()
 	binary := os.Getenv(binaryVariable)
 	if binary == "" {
-		runInNamespaces(t)
+		runInNamespaces(t, options)
 		return
 	}
 	var reporter testing.TB = t
@@ -71,7 +73,7 @@ func Run(t *testing.T, options Options, test func(c *Cluster)) {
 	c.Check()
 }
 
-func runInNamespaces(t *testing.T) {
+func runInNamespaces(t *testing.T, options Options) {
 	if os.Getuid() != 0 {
 		t.Fatal("the production cluster needs root, because it creates namespaces")
 	}
@@ -79,6 +81,11 @@ func runInNamespaces(t *testing.T) {
 	applications.Install(t)
 	if _, err := s3server.Binary(t.Context()); err != nil {
 		t.Fatal(err)
+	}
+	if options.LockedBucket {
+		if _, err := s3server.LockTools(t.Context()); err != nil {
+			t.Fatal(err)
+		}
 	}
 	var timeout time.Duration // 0 means none
 	if deadline, ok := t.Deadline(); ok {

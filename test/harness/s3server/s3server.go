@@ -18,6 +18,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
 )
@@ -46,16 +49,22 @@ type Server struct {
 }
 
 // Binary returns the path of the server's program. The first call on a machine downloads and builds it.
-func Binary(ctx context.Context) (string, error) {
+func Binary(ctx context.Context) (string, error) { return install(ctx, "versitygw.sh") }
+
+// LockTools returns the directory with the programs minio and rclone. The first call on a machine needs micromamba.
+func LockTools(ctx context.Context) (string, error) { return install(ctx, "minio.sh") }
+
+// install runs a script of this package, and returns the path that it prints.
+func install(ctx context.Context, name string) (string, error) {
 	script, err := reference.Script()
 	if err != nil {
 		return "", err
 	}
-	resolve := exec.CommandContext(ctx, filepath.Join(filepath.Dir(script), "..", "s3server", "versitygw.sh"))
+	resolve := exec.CommandContext(ctx, filepath.Join(filepath.Dir(script), "..", "s3server", name))
 	resolve.Stderr = os.Stderr
 	path, err := resolve.Output()
 	if err != nil {
-		return "", fmt.Errorf("versitygw.sh: %w", err)
+		return "", fmt.Errorf("%s: %w", name, err)
 	}
 	return strings.TrimSpace(string(path)), nil
 }
@@ -67,6 +76,47 @@ func Start(ctx context.Context, dir, host string) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	return start(ctx, dir, host, func(addr, root string) *exec.Cmd {
+		return exec.Command(binary, "--quiet", "--keep-alive", "--access", AccessKey, "--secret", SecretKey, "--port", addr, "posix", root)
+	})
+}
+
+// StartLocked is like Start, but runs MinIO with a bucket in which nobody can delete a version of an object for a day. The files
+// in Dir are then MinIO's own.
+func StartLocked(ctx context.Context, dir, host, bucket string) (*Server, error) {
+	tools, err := LockTools(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s, err := start(ctx, dir, host, func(addr, root string) *exec.Cmd {
+		cmd := exec.Command(filepath.Join(tools, "minio"), "server", "--quiet", "--address", addr, root)
+		cmd.Env = []string{"MINIO_ROOT_USER=" + AccessKey, "MINIO_ROOT_PASSWORD=" + SecretKey, "MINIO_BROWSER=off", "HOME=" + dir}
+		return cmd
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := s.createLockedBucket(ctx, bucket); err != nil {
+		s.Stop()
+		return nil, fmt.Errorf("create the bucket %s: %w", bucket, err)
+	}
+	return s, nil
+}
+
+func (s *Server) createLockedBucket(ctx context.Context, bucket string) error {
+	login := credentials.NewStaticV4(AccessKey, SecretKey, "")
+	client, err := minio.New(strings.TrimPrefix(s.Direct, "http://"), &minio.Options{Creds: login, Region: Region})
+	if err != nil {
+		return err
+	}
+	// The client retries while the server is still starting.
+	if err := client.MakeBucket(ctx, bucket, minio.MakeBucketOptions{ObjectLocking: true}); err != nil {
+		return err
+	}
+	return client.SetObjectLockConfig(ctx, bucket, new(minio.Compliance), new(uint(1)), new(minio.Days))
+}
+
+func start(ctx context.Context, dir, host string, command func(addr, root string) *exec.Cmd) (*Server, error) {
 	port, err := harness.ReservePort()
 	if err != nil {
 		return nil, err
@@ -77,9 +127,7 @@ func Start(ctx context.Context, dir, host string) (*Server, error) {
 		os.Setenv("AWS_SECRET_ACCESS_KEY", SecretKey), os.Unsetenv("AWS_SESSION_TOKEN")); err != nil {
 		return nil, err
 	}
-	cmd := exec.Command(binary, "--quiet", "--keep-alive", "--access", AccessKey,
-		"--secret", SecretKey, "--port", addr, "posix", root)
-	s.process, err = harness.StartProcess(cmd, filepath.Join(dir, "s3.log"))
+	s.process, err = harness.StartProcess(command(addr, root), filepath.Join(dir, "s3.log"))
 	if err != nil {
 		return nil, err
 	}
