@@ -35,7 +35,7 @@ func TestOnlyASuccessorOfTheLastWriterIsAdmitted(t *testing.T) {
 		if c.copyIsKnown {
 			owner.Refused = []Writer{*process(9, 20)}
 		}
-		_, verdict := owner.admit(Identity{*c.self, c.previous, c.snapshotEnd}, 0, c.signed)
+		_, verdict := owner.admit(Identity{Writer: *c.self, Previous: c.previous, FirstReplayedOffset: c.snapshotEnd}, 0, c.signed)
 		if got := verdict == nil; got != c.admitted || (owner.Writers[1] == *c.self) != c.admitted {
 			t.Errorf("%s: admitted=%t, want %t: %v", name, got, c.admitted, verdict)
 		}

@@ -83,6 +83,9 @@ func runInNamespaces(t *testing.T, options Options) {
 		t.Fatal(err)
 	}
 	if options.LockedBucket {
+		if _, err := exec.LookPath("micromamba"); err != nil {
+			t.Skip("MinIO and rclone come from conda-forge, which needs micromamba")
+		}
 		if _, err := s3server.LockTools(t.Context()); err != nil {
 			t.Fatal(err)
 		}
