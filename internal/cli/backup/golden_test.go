@@ -15,7 +15,7 @@ import (
 )
 
 func TestOutputMatchesGoldenFiles(t *testing.T) {
-	transcript.Check(t, tierCases, NewCommand, NewTierCommand)
+	transcript.Check(t, tierCases, NewCommand)
 }
 
 // backedUpStatus has 200 partitions with an interval of five minutes. The backup is behind by lag.
