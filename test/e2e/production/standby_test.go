@@ -122,9 +122,9 @@ func (s *sites) undelete() {
 
 func (s *sites) undo() { undoADeployment(s.Cluster) }
 
-// restore loses all disks of the primary, and restores its backup.
+// restore loses all disks of the primary, restores its backup, and gives up the later records that the standby has.
 func (s *sites) restore() {
-	s.AllowMessages("applications-waiting")
+	s.AllowMessages("applications-waiting", "mirror-failed", "records-discarded")
 	s.Suite.AcrossRestore(func() time.Time {
 		saved := time.Now()
 		s.Sh("stele backup create before-the-loss")
@@ -132,6 +132,9 @@ func (s *sites) restore() {
 		s.Sh(s.Commands("backup.md", "Restore the cluster", "node1 node2 node3", strings.Join(s.primary.Hosts, " ")))
 		return saved
 	})
+	s.Sh(s.translate(`stele mirror follow east --yes --command-config "$WEST"`))
+	s.awaitRestorePoint()
+	s.purgeDiscarded()
 }
 
 // rotate replaces the applications' passwords, and the keys of the primary's nodes and of the link.
