@@ -132,12 +132,17 @@ func (b *business) check() {
 	}
 }
 
-func (b *business) undelete() {
-	b.primary.expect(0, "topic delete orders --yes")
+func (b *business) awaitStandbyStatus(text string) {
+	b.t.Helper()
 	harness.Eventually(b.t, time.Minute, 200*time.Millisecond, func() error {
 		r := b.standby.run("mirror status " + b.primary.name)
-		return harness.Expect(strings.Contains(r.out, "kept"), "the standby has not noticed the deletion: %+v", r)
+		return harness.Expect(strings.Contains(r.out, text), "the standby's status is %+v, want %q", r, text)
 	})
+}
+
+func (b *business) undelete() {
+	b.primary.expect(0, "topic delete orders --yes")
+	b.awaitStandbyStatus("kept")
 	b.primary.expect(0, "topic undelete orders")
 }
 
@@ -161,7 +166,7 @@ func (b *business) restore() {
 	b.primary.expect(0, "backup restore --all --yes --until "+point)
 	b.primary.expect(0, "cluster resume-retention --yes")
 	b.books = before
-	b.standby.await("doctor", 1)
+	b.awaitStandbyStatus("stopped mirroring 2 topics")
 	b.standby.expect(0, "mirror follow "+b.primary.name+" --yes")
 	b.awaitBooks(b.standby)
 	b.purgeDiscarded(b.standby)
