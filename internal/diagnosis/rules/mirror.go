@@ -110,12 +110,13 @@ func (l mirrorLink) emptiedSource() Finding {
 	f := Finding{
 		Check: MirrorSourceEmptied, Severity: Critical,
 		Advice: fmt.Sprintf("if the source was rebuilt, move the applications here with `stele mirror promote %s --force`, and then "+
-			"run `stele mirror follow` at the source; if the topics were deleted on purpose, delete them here too", operand(l.Name)),
+			"run `stele mirror follow NAME --source ADDRESS` at the source; if the topics were deleted on purpose, delete them here too", operand(l.Name)),
 	}
 	if l.Sync != nil && l.Sync.PromotedAndGone > 0 {
 		gone += l.Sync.PromotedAndGone
 		f.Severity = Warning
-		f.Advice = "run `stele mirror follow` at the source to copy the topics back, or delete this link if you no longer need the source"
+		f.Advice = "to copy the topics back, run `stele mirror follow NAME --source ADDRESS` at the source, with the address of this " +
+			"cluster; if you no longer need the source, delete this link"
 	}
 	f.Summary = fmt.Sprintf("the source of the link %s has lost its topics, so their records are only in this cluster", l.Name)
 	if 2*gone > len(l.topics) {

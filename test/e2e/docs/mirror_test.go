@@ -75,7 +75,7 @@ func (s *twoSites) follow(guide, heading string) {
 
 // byAddress adapts the commands of disaster-recovery.md to clusters that are not from `stele init`, and need no login.
 var byAddress = strings.NewReplacer(
-	"EAST=production/admin.properties WEST=standby/admin.properties", "", "--brokers 3", "", "--command-config", "-b",
+	"EAST=production/admin.properties WEST=standby/admin.properties", "", "--brokers 3", "", `--command-config "$`, `-b "$`,
 	"east --standby", `east --standby --source "$EAST"`, "west --standby", `west --standby --source "$WEST"`,
 )
 
