@@ -202,15 +202,17 @@ func (l mirrorLink) missing() Finding {
 	f := Finding{
 		Check: MirrorRecordsMissing, Severity: Warning,
 		Summary: fmt.Sprintf("records of the source of the link %s were not mirrored", l.Name),
-		Advice: "read what the source still has, and produce it again if it is needed; this ends when the link is deleted, or " +
-			"when you acknowledge it",
+		Advice: "after a failover, run `stele mirror follow` at the source, where `stele redrive --discarded` then gets the records; " +
+			"otherwise read what the source still has, produce it again if it is needed, and delete the link or acknowledge this",
 	}
+	// The source's own finding records-discarded then lasts for as long as the records can be saved.
+	sourceHasDiscarded := l.Sync != nil && l.Sync.SourceFollows
 	for _, t := range l.topics {
 		for _, r := range t.Missed {
 			f.Evidence = append(f.Evidence, fmt.Sprintf("%s-%d: the source deleted offsets %d to %d before they were copied",
 				t.Topic, r.Partition, r.From, r.To-1))
 		}
-		if t.Promotion == nil {
+		if t.Promotion == nil || sourceHasDiscarded {
 			continue
 		}
 		for _, p := range t.Promotion.Partitions {

@@ -188,6 +188,8 @@ type MirrorSync struct {
 	Groups int `json:"groups"`
 	// PromotedAndGone counts the promoted topics that the source no longer has.
 	PromotedAndGone int `json:"promotedTopicsGone,omitempty"`
+	// SourceFollows is set if the source has become a mirror of the promoted topics. It has then discarded its later records.
+	SourceFollows bool `json:"sourceFollows,omitempty"`
 }
 
 // MirrorProblem is something at the source that a link has selected and does not copy.

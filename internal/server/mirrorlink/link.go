@@ -126,6 +126,7 @@ type round struct {
 	omitted         omissions
 	activeGroups    []string
 	promotedAndGone int
+	sourceFollows   bool
 	offsetsPending  string
 }
 
@@ -259,7 +260,7 @@ func (r *round) publish() {
 	}
 	r.sync.Store(&extension.MirrorSync{
 		LastContact: time.Now().UnixMilli(), Problems: r.problems, Omissions: r.omitted.lines(),
-		Groups: len(r.copiedGroups().atSource), PromotedAndGone: r.promotedAndGone,
+		Groups: len(r.copiedGroups().atSource), PromotedAndGone: r.promotedAndGone, SourceFollows: r.sourceFollows,
 	})
 }
 

@@ -23,6 +23,7 @@ const newTopicsPerRound = 5000
 func (r *round) syncTopics(ctx context.Context) {
 	var following, promoted []*sourceTopic
 	var missing []*metadata.Topic
+	reversed := 0
 	for topic, state := range r.image.TopicsOf(r.definition) {
 		t := r.sourceOf(topic)
 		switch {
@@ -30,11 +31,13 @@ func (r *round) syncTopics(ctx context.Context) {
 		case state.State == extension.MirrorPromoted:
 			// After a failback the source follows this cluster, in epochs above the promotion's. What it gets from then
 			// on is this cluster's own records, and no loss.
-			if t != nil && t.leaderEpoch() < state.Promotion.LeaderEpoch {
-				promoted = append(promoted, t)
-			}
-			if t == nil {
+			switch {
+			case t == nil:
 				r.promotedAndGone++
+			case t.leaderEpoch() < state.Promotion.LeaderEpoch:
+				promoted = append(promoted, t)
+			default:
+				reversed++
 			}
 		case t == nil:
 			if !r.isAbsenceExplained(topic.Name, state) {
@@ -44,6 +47,7 @@ func (r *round) syncTopics(ctx context.Context) {
 			following = append(following, t)
 		}
 	}
+	r.sourceFollows = reversed > 0 && len(promoted) == 0
 	// Separately, because the controller rejects a whole report whose new topics exceed its memory.
 	r.reportSources(ctx, slices.Concat(r.failures(ctx, missing), r.loops(ctx, following), r.laterEnds(ctx, promoted)))
 	r.noteShortenedSources(ctx, promoted)
