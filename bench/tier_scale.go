@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/rand"
 	"fmt"
@@ -119,7 +120,8 @@ func (b *bench) startWithSegments(segments int) (took time.Duration, rss int64, 
 	}
 	defer stop()
 	command := exec.Command(b.stele, "backup", "restore", "--yes", "--all", "--accept-loss", "-b", s.addr())
-	if out, err := command.CombinedOutput(); err != nil {
+	// Without a backup, the partitions end at different times, so the command exits with status 1.
+	if out, err := command.CombinedOutput(); err != nil && !bytes.Contains(out, []byte("the restore has finished")) {
 		return 0, 0, fmt.Errorf("restore: %w: %s", err, out)
 	}
 	if took, err = b.killAndStart(s); err != nil {

@@ -183,12 +183,12 @@ func TestADeploymentIsUndoneInPlaceAndSoIsThatRestore(t *testing.T) {
 	if attempt.Run(ctx) == nil {
 		t.Fatal("the first attempt has finished, want it interrupted")
 	}
-	out := n.expect(command+" --yes --group reader", 0)
+	out := n.expect(command+" --yes --group reader", 1, "has finished", "these groups may be wrong: auditor")
 	n.expect(n.printed(out, `stele (backup create \S+)`), 0, "is in the store")
 	n.expectCommitted("ledger", "a")
 	n.expectOffset("transfers", 1)
 
-	n.expect(n.printed(out, `stele (backup restore .*)`)+" --yes", 0, "auditor, reader")
+	n.expect(n.printed(out, `stele (backup restore .*)`)+" --yes", 1, "has finished", "auditor, reader")
 	n.expectCommitted("ledger", "a b")
 	n.expectOffset("transfers", 2)
 
@@ -294,7 +294,7 @@ func TestLostOffsetsFailARestore(t *testing.T) {
 
 	n := startBackedUp(t, store, hourly)
 	n.expect("backup restore --yes --all", 1, "__consumer_offsets-0 are lost")
-	n.expect("backup restore --yes --all --accept-loss", 0, "not the state of one instant")
+	n.expect("backup restore --yes --all --accept-loss", 1, "has finished", "not the state of one instant")
 }
 
 func TestThePreviewNamesAUserAndAnACLThatWereAddedInTheStore(t *testing.T) {

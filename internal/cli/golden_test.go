@@ -242,6 +242,7 @@ func (s *session) recordTopicsAndGroups() {
 	s.record("topic delete --yes payments")
 	s.record("topic undelete payments")
 	s.run("topic delete --yes payments")
+	s.record("recover payments")
 	s.record("topic purge --yes payments")
 	s.record("topic list --deleted")
 }
