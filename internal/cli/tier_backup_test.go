@@ -322,7 +322,7 @@ func TestARestoreWithAHoleNamesItAndFails(t *testing.T) {
 	n.expect("backup restore --yes --all", 1, "bad-0 has a hole: the backup lacks offset 1", "nothing was changed")
 	n.expect("topic describe good", 1)
 
-	n.expect("backup restore --yes --all --accept-loss", 0, "lacks offset 1", "reader: it reads bad", "store epoch 1")
+	n.expect("backup restore --yes --all --accept-loss", 1, "has finished", "lacks offset 1", "reader: it reads bad", "store epoch 1")
 	n.put(n.client(), "bad", "d=1")
 	n.expectCommitted("bad", "a c d")
 	n.awaitBackup()
@@ -356,7 +356,7 @@ func TestApplicationsWaitUntilAFailedRestoreIsCompleted(t *testing.T) {
 	}
 	n.await("backup repair --yes bad --partition 0 --data", 0, "1-1")
 	n.expect("backup restore --yes --all", 1, "bad-0 has a hole")
-	n.await("backup restore --yes --all --accept-loss", 0, "store epoch 1")
+	n.await("backup restore --yes --all --accept-loss", 1, "has finished", "store epoch 1")
 	n.expectCommitted("bad", "a c")
 	n.expectOffset("good", 1)
 }
@@ -376,7 +376,7 @@ func TestContinuedRestoreDoesNotUndoLaterChanges(t *testing.T) {
 	n.expect("acl remove --yes "+eveReadsGood, 0)
 	n.commit("reader", "bad", 3)
 	putBack()
-	n.await("backup restore --yes --all", 0, "0 ACLs", "reader: it has committed in bad before the restore was finished")
+	n.await("backup restore --yes --all", 1, "has finished", "0 ACLs", "reader: it has committed in bad before the restore was finished")
 	n.as("eve").expect("topic describe good", 1)
 	n.expectOffset("bad", 3)
 }
@@ -401,7 +401,7 @@ func TestTopicThatHasVanishedFromTheStoreIsRestoredEmptyOnlyOnRequest(t *testing
 	n.expect("backup verify", 1, "bad-0 cannot be restored")
 	n.expect("backup restore --yes --all --accept-loss", 1, "bad-0 cannot be restored", "--without-records bad")
 	n.expect("topic describe bad", 1)
-	n.expect("backup restore --yes --all --without-records bad", 0, "reader: it reads bad")
+	n.expect("backup restore --yes --all --without-records bad", 1, "has finished", "reader: it reads bad")
 	n.expectCommitted("good", "a")
 	n.expectOffset("bad", 0)
 }

@@ -30,8 +30,10 @@ import (
 // NewCommand returns `stele backup`.
 func NewCommand(e *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "backup",
-		Short: "Show the state of the backup, restore from it, and repair it",
+		Use: "backup",
+		// Release 0.1.0 had a command with this name.
+		SuggestFor: []string{"tier"},
+		Short:      "Show the state of the backup, restore from it, and repair it",
 		Long: `Show the state of the backup, restore from it, and repair it. The brokers write the backup continuously
 to a remote store. Tiered topics are in the same store, so these commands cover them too.
 
