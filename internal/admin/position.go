@@ -2,6 +2,7 @@ package admin
 
 import (
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -59,3 +60,21 @@ const (
 	FromTime  // value: milliseconds since the epoch
 	FromShift // value: offsets to move by
 )
+
+// firstUnixTime is 2001-09-09 in seconds since 1970. All later times are larger, in every unit.
+const firstUnixTime = 1_000_000_000
+
+// CheckNotATime returns an error if an offset is probably a Unix time, as our JSON output has them. end is the highest end offset
+// of the partitions in question. Such an offset would otherwise stand for the end of each log.
+func CheckNotATime(offset, end int64) error {
+	if offset < firstUnixTime || offset <= end {
+		return nil
+	}
+	// Seconds have 10 digits, milliseconds 13, microseconds 16 and nanoseconds 19.
+	nanos := offset
+	for nanos < math.MaxInt64/1000 {
+		nanos *= 1000
+	}
+	return fmt.Errorf("offset %d is far beyond the end, which is %d; if you mean a time, write it as %s", offset, end,
+		time.Unix(0, nanos).UTC().Format(time.RFC3339Nano))
+}

@@ -175,7 +175,7 @@ func (t ResetTarget) plan(
 type LogBounds struct{ starts, ends, atTime kadm.ListedOffsets }
 
 // LookUpBounds asks the leaders for the ranges of the partitions, and for the offsets at the position if that is a time. It
-// fails if any partition is unavailable.
+// fails if any partition is unavailable, or if the position is a time in place of an offset.
 func LookUpBounds(
 	ctx context.Context, client *kgo.Client, partitions []kafka.TopicPartition, position admin.Position,
 ) (bounds LogBounds, err error) {
@@ -185,6 +185,13 @@ func LookUpBounds(
 	}
 	// The end stands in for a time that no record has reached. If it were read last, it could lie behind newer records.
 	bounds.ends, err = admin.RequireOffsets(ctx, client, partitions, admin.AtHighWatermark)
+	if err == nil && position.Kind == admin.FromOffset {
+		var furthest int64
+		for _, at := range partitions {
+			furthest = max(furthest, bounds.End(at))
+		}
+		err = admin.CheckNotATime(position.Value, furthest)
+	}
 	if err == nil && position.Kind == admin.FromTime {
 		// A time before 1970 is negative, which ListOffsets would take for a special value such as AtHighWatermark.
 		bounds.atTime, err = admin.RequireOffsets(ctx, client, partitions, max(0, position.Value))

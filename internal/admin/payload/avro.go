@@ -1,6 +1,7 @@
 package payload
 
 import (
+	"encoding/json"
 	"fmt"
 	"strings"
 	"sync"
@@ -46,12 +47,44 @@ func compileAvro(sources []source, l *limits) (_ codec, err error) {
 	var cache avro.SchemaCache
 	var parsed *avro.Schema
 	for _, s := range sources {
-		if parsed, err = cache.Parse(s.text); err != nil {
+		// Many writers do not check names and defaults, and their consumers read the records all the same.
+		parsed, err = cache.Parse(s.text, avro.WithLaxNames(nil))
+		if err != nil {
+			parsed, err = cache.Parse(withOnlyLayout(s.text), avro.WithLaxNames(nil))
+		}
+		if err != nil {
 			return nil, err
 		}
 	}
 	root, err := avroNames{}.resolve(parsed.Root(), "")
 	return avroCodec{root, l}, err
+}
+
+// withOnlyLayout returns a schema without the attributes that have no effect on the bytes of a record, or text if it is not JSON.
+func withOnlyLayout(text string) string {
+	var strip func(node any)
+	strip = func(node any) {
+		switch node := node.(type) {
+		case []any:
+			for _, element := range node {
+				strip(element)
+			}
+		case map[string]any:
+			for _, name := range []string{"default", "order", "aliases", "doc"} {
+				delete(node, name)
+			}
+			for _, member := range node {
+				strip(member)
+			}
+		}
+	}
+	root, err := parseJSON([]byte(text))
+	if err != nil {
+		return text
+	}
+	strip(root)
+	stripped, _ := json.Marshal(root) // it was JSON
+	return string(stripped)
 }
 
 // avroNames has the types that a schema has defined so far, by full name.
@@ -115,7 +148,7 @@ func (names avroNames) resolveFields(record *avroType) error {
 		field := &avroField{name: declared.Name, typ: typ}
 		if declared.HasDefault {
 			field.encodedDefault = sync.OnceValues(func() ([]byte, error) {
-				schema, err := declared.Type.Schema()
+				schema, err := declared.Type.Schema(avro.WithLaxNames(nil))
 				if err != nil {
 					return nil, err
 				}

@@ -40,6 +40,16 @@ type Decoded struct {
 	SchemaID int
 
 	schema *Schema // encodes data of the same type, with the same header
+	body   []byte  // the data after that header
+}
+
+// AsRead returns the JSON form of what an application reads. It differs from d.JSON in Protobuf's absent fields that have a default.
+func (d Decoded) AsRead() ([]byte, error) {
+	message, isProtobuf := d.schema.codec.(protobufCodec)
+	if !isProtobuf || message.hasOnlyProto3 {
+		return d.JSON, nil
+	}
+	return d.schema.limits.convert(d.body, func(data []byte) ([]byte, error) { return message.format(data, true) })
 }
 
 // JSON decodes a key or value with its schema. The error is ErrNoSchema, or says why the schema did not decode the data.

@@ -27,6 +27,8 @@ type protobufCodec struct {
 	types   *dynamicpb.Types               // of the file and its imports
 	message protoreflect.MessageDescriptor // nil until named or indexed has selected it
 	limits  *limits
+	// hasOnlyProto3 is set if no field of the file and its imports has a readable default.
+	hasOnlyProto3 bool
 }
 
 // ErrWhichMessage means that a Protobuf schema has several message types, and none of them was named.
@@ -64,7 +66,11 @@ func compileProtobuf(ctx context.Context, root source, open opener, l *limits) (
 	if err := registerWithImports(files, compiled[0]); err != nil {
 		return nil, err
 	}
-	return protobufCodec{file: compiled[0], types: dynamicpb.NewTypes(files), limits: l}, nil
+	c := protobufCodec{file: compiled[0], types: dynamicpb.NewTypes(files), limits: l, hasOnlyProto3: true}
+	for file := range files.RangeFiles {
+		c.hasOnlyProto3 = c.hasOnlyProto3 && file.Syntax() == protoreflect.Proto3
+	}
+	return c, nil
 }
 
 func checkNames(text string, limit int) error {
@@ -180,13 +186,81 @@ func (c protobufCodec) unmarshal(data []byte) (proto.Message, error) {
 	return message, options.Unmarshal(data, message)
 }
 
-func (c protobufCodec) toJSON(data []byte) ([]byte, error) {
+func (c protobufCodec) toJSON(data []byte) ([]byte, error) { return c.format(data, false) }
+
+// eachMessage visits a message and all messages in it.
+func eachMessage(message protoreflect.Message, visit func(protoreflect.Message)) {
+	for field, value := range message.Range {
+		switch {
+		case field.IsMap() && field.MapValue().Message() != nil:
+			for _, entry := range value.Map().Range {
+				eachMessage(entry.Message(), visit)
+			}
+		case field.IsMap(), field.Message() == nil:
+		case field.IsList():
+			for i := range value.List().Len() {
+				eachMessage(value.List().Get(i).Message(), visit)
+			}
+		default:
+			eachMessage(value.Message(), visit)
+		}
+	}
+	visit(message)
+}
+
+// defaultsSize returns a lower bound of the bytes that the fields of a message take in JSON, if all have their defaults.
+func defaultsSize(root protoreflect.Message) (size int) {
+	ofType := map[protoreflect.MessageDescriptor]int{}
+	eachMessage(root, func(message protoreflect.Message) {
+		typ := message.Descriptor()
+		if _, isKnown := ofType[typ]; !isKnown {
+			ofType[typ] = 0
+			for i := range typ.Fields().Len() {
+				field := typ.Fields().Get(i)
+				if !field.HasPresence() || hasReadableDefault(field) {
+					ofType[typ] += len(field.Name()) + len(`"":0,`)
+				}
+				if field.HasDefault() {
+					ofType[typ] += len(field.Default().String())
+				}
+			}
+		}
+		size += ofType[typ]
+	})
+	return size
+}
+
+// hasReadableDefault reports whether a field of proto2 or of an edition can be absent, while generated code returns a value for it.
+// That excludes a message, a member of a oneof and an optional field of proto3, of which an application asks whether they are present.
+func hasReadableDefault(field protoreflect.FieldDescriptor) bool {
+	return field.HasPresence() && field.Message() == nil && field.ContainingOneof() == nil
+}
+
+func setDefaults(message protoreflect.Message) {
+	fields := message.Descriptor().Fields()
+	for i := range fields.Len() {
+		if field := fields.Get(i); hasReadableDefault(field) {
+			message.Set(field, message.Get(field))
+		}
+	}
+}
+
+// format returns the JSON form of data. With asRead, that form may have fields that encoding it again would add to data.
+func (c protobufCodec) format(data []byte, asRead bool) ([]byte, error) {
 	message, err := c.unmarshal(data)
 	if err != nil {
 		return nil, err
 	}
+	// The defaults of a wide message type take far more room than the two bytes with which a record can have such a message.
+	if size := defaultsSize(message.ProtoReflect()); size > c.limits.output {
+		return nil, c.limits.check(size, 0)
+	}
+	if asRead {
+		eachMessage(message.ProtoReflect(), setDefaults)
+	}
 	resolver := &anyResolver{known: c.types, remaining: c.limits.anyBytes / max(1, len(data))}
-	text, err := protojson.MarshalOptions{UseProtoNames: true, AllowPartial: true, Resolver: resolver}.Marshal(message)
+	options := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true, AllowPartial: true, Resolver: resolver}
+	text, err := options.Marshal(message)
 	if err != nil {
 		return nil, err
 	}

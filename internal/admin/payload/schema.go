@@ -206,13 +206,13 @@ func (s *Schema) decode(data []byte) (Decoded, error) {
 	}
 	text, err := s.limits.convert(body, s.codec.toJSON)
 	// The header is tried second, because Avro data without a header can start with two zeros as well.
-	if err != nil && s.id == 0 && HasSchemaHeader(data) {
+	if err != nil && s.id == 0 && HasSchemaHeader(data) && !slices.Contains(NumberTypes, s.format) {
 		return s.decodeWithHeader(data)
 	}
 	if err != nil {
 		return Decoded{}, err
 	}
-	return Decoded{JSON: text, Format: s.format, SchemaID: s.id, schema: s}, nil
+	return Decoded{JSON: text, Format: s.format, SchemaID: s.id, schema: s, body: body}, nil
 }
 
 // Encode converts one JSON value to the schema's format. The result is never nil, and starts with the schema's ID if

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -37,19 +38,21 @@ const (
 // prefix+"partition" and prefix+"offset".
 type convention struct {
 	prefix string
-	// binary is set if the partition and the offset are a big-endian int32 and int64 instead of text.
-	binary bool
-	// firstCounts is set if repeated headers name retry topics. Otherwise the last ones are from the latest failure.
+	// firstCounts is set if the first of repeated headers has the origin, and not the last.
 	firstCounts bool
 	// partial is set if the dead letter may have only the key and the value of the original record.
 	partial bool
 }
 
 var conventions = []convention{
-	{prefix: "kafka_dlt-original-", binary: true},                // Spring's DeadLetterPublishingRecoverer
-	{prefix: "kafka_original-", binary: true, firstCounts: true}, // Spring's retry topics
-	{prefix: "__connect.errors."},                                // Kafka Connect (KIP-298)
-	{prefix: records.DeadLetterPrefix, partial: true},            // share groups (KIP-1191), and skips
+	{prefix: "kafka_dlt-original-"},                   // Spring's DeadLetterPublishingRecoverer
+	{prefix: "kafka_original-", firstCounts: true},    // Spring's retry topics, each of which appends its name
+	{prefix: "x-original-"},                           // Spring Cloud Stream, and much code that is written by hand
+	{prefix: "dead-letter-", firstCounts: true},       // Quarkus, which puts its headers before those of the record
+	{prefix: "delayed-retry-"},                        // the retry topics of Quarkus, each of which prepends its name
+	{prefix: "__connect.errors."},                     // Kafka Connect (KIP-298)
+	{prefix: "__streams.errors.", partial: true},      // Kafka Streams (KIP-1034)
+	{prefix: records.DeadLetterPrefix, partial: true}, // share groups (KIP-1191), and skips
 }
 
 // origin is where a dead letter comes from. Unknown numbers are -1.
@@ -90,17 +93,9 @@ func (c convention) read(headers []record.Header) origin {
 		}
 		return value
 	}
-	o := origin{topic: string(header("topic")), partition: -1, partial: c.partial}
-	partition := header("partition")
-	if c.binary && len(partition) == 4 {
-		o.partition = int32(binary.BigEndian.Uint32(partition))
-	} else if number, err := strconv.ParseInt(string(partition), 10, 32); err == nil {
-		o.partition = int32(number)
-	}
-	if offset := header("offset"); c.binary && len(offset) == 8 {
-		o.offset = int64(binary.BigEndian.Uint64(offset))
-	} else {
-		o.offset = admin.ParseOr(string(offset), -1)
+	o := origin{topic: string(header("topic")), partition: -1, offset: headerNumber(header("offset")), partial: c.partial}
+	if partition := headerNumber(header("partition")); partition <= math.MaxInt32 {
+		o.partition = int32(max(partition, -1))
 	}
 	if c.partial {
 		o.topicID = string(header("topic.id"))
@@ -108,6 +103,21 @@ func (c convention) read(headers []record.Header) origin {
 		o.isSkipCopy = message == records.MessageSkipped || message == records.MessagePassedOver
 	}
 	return o
+}
+
+// headerNumber reads a decimal number, or a big-endian int32 or int64, and otherwise returns -1. The forms cannot be confused: as a
+// binary number, the four digits 0000 would be a partition above 800 million.
+func headerNumber(value []byte) int64 {
+	number, err := strconv.ParseInt(string(value), 10, 64)
+	switch {
+	case err == nil:
+		return number
+	case len(value) == 4:
+		return int64(int32(binary.BigEndian.Uint32(value)))
+	case len(value) == 8:
+		return int64(binary.BigEndian.Uint64(value))
+	}
+	return -1
 }
 
 // unsendableError concerns one record. The other records are still sent.
@@ -274,7 +284,7 @@ func defaultPartition(r *records.ScannedRecord, partitions int) int32 {
 // keyPartitioner has state only for records without a key, so it can be shared.
 var keyPartitioner = sync.OnceValue(func() kgo.TopicPartitioner { return kgo.StickyKeyPartitioner(nil).ForTopic("") })
 
-// useOriginal replaces a share group's dead letter in d with the record that it stands for. Sent as it is, a dead
+// useOriginal replaces the dead letter of a share group or of Kafka Streams in d with the record that it stands for. Sent as it is, a dead
 // letter without a copy would arrive as an empty record.
 func (r *router) useOriginal(ctx context.Context, d *delivery, from origin) error {
 	letter := d.content

@@ -5,7 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/itchyny/gojq"
 )
@@ -16,6 +19,9 @@ type expression struct {
 	code *gojq.Code
 	// reads has the parts of a value on which the result depends.
 	reads *fields
+	// isPresent tells for each field that reads names at the top level whether some value has had it.
+	isPresent map[string]*atomic.Bool
+	hasRun    atomic.Bool
 }
 
 // evaluationError is the failure of an expression on a valid value, such as the sum of a number and a string.
@@ -47,7 +53,34 @@ func compile(text string, onlySimple bool) (*expression, error) {
 	if err != nil {
 		return nil, invalid(err)
 	}
-	return &expression{code, reads}, nil
+	e := &expression{code: code, reads: reads, isPresent: map[string]*atomic.Bool{}}
+	for name := range reads.named {
+		e.isPresent[name] = new(atomic.Bool)
+	}
+	return e, nil
+}
+
+func (e *expression) noteFields(value any) {
+	object, _ := value.(map[string]any)
+	// Reading first keeps the workers from writing to the same cache line for each record.
+	if !e.hasRun.Load() {
+		e.hasRun.Store(true)
+	}
+	for name, isPresent := range e.isPresent {
+		if _, has := object[name]; has && !isPresent.Load() {
+			isPresent.Store(true)
+		}
+	}
+}
+
+// absentFields returns the fields that the expression has looked for in vain, such as orderId where the schema has order_id.
+func (e *expression) absentFields() (names []string) {
+	for _, name := range slices.Sorted(maps.Keys(e.isPresent)) {
+		if e.hasRun.Load() && !e.isPresent[name].Load() {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // assigns reports whether a condition is an assignment, as in `.id = 7`, whose result is the changed value.
@@ -80,6 +113,7 @@ func (e *expression) matches(ctx context.Context, document []byte) (bool, error)
 	if err != nil {
 		return false, fmt.Errorf("the value is not JSON: %w", err)
 	}
+	e.noteFields(value)
 	results := e.code.RunWithContext(ctx, value)
 	for {
 		result, exists := results.Next()

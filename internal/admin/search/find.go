@@ -3,6 +3,7 @@ package search
 import (
 	"cmp"
 	"context"
+	"math"
 	"runtime"
 	"slices"
 	"strings"
@@ -95,14 +96,21 @@ func (s *Search) limits(ctx context.Context, retrier *admin.Retrier, topic admin
 	var ranges []records.ScanRange
 	var unavailable []int32
 	var cause error
+	var furthest int64
 	for _, p := range partitions {
 		start, end := starts.Of(p.TopicPartition), ends.Of(p.TopicPartition)
+		furthest = max(furthest, end)
 		if err := cmp.Or(endErrs[p.TopicPartition], startErrs[p.TopicPartition]); err != nil {
 			unavailable = append(unavailable, p.Partition)
 			cause = cmp.Or(cause, err)
 		} else if start >= 0 { // otherwise all its records are older
 			from, to := max(start, s.offsets.first), min(end, s.offsets.end)
 			ranges = append(ranges, records.ScanRange{PartitionState: p, From: min(from, to), To: to})
+		}
+	}
+	for _, bound := range []int64{s.offsets.first, s.offsets.end} {
+		if err := admin.CheckNotATime(bound, furthest); err != nil && bound != math.MaxInt64 {
+			return nil, err
 		}
 	}
 	if cause != nil {

@@ -141,8 +141,12 @@ func exactValue(value any) *big.Rat {
 	return exact
 }
 
-// compare is gojq.Compare, but orders quoted numbers by value. It fails for a number and any other string.
+// compare is gojq.Compare, but orders quoted numbers, times and Avro's unions by value. It fails for a number and any other string.
 func compare(a, b any) (int, error) {
+	a, b = withoutBranch(a, b), withoutBranch(b, a)
+	if order, areTimes := compareTimes(a, b); areTimes {
+		return order, nil
+	}
 	isByValue := areStringAndNumber(a, b) || (isQuotedNumber(a) && isQuotedNumber(b))
 	if !isByValue {
 		return gojq.Compare(a, b), nil
@@ -164,8 +168,12 @@ func withOrdering(name string, holds func(order int) bool) gojq.CompilerOption {
 	})
 }
 
-// equal is jq's ==, except that "12" equals 12.
+// equal is jq's ==, except that "12" equals 12, and that times and Avro's unions are compared by value.
 func equal(a, b any) bool {
+	a, b = withoutBranch(a, b), withoutBranch(b, a)
+	if order, areTimes := compareTimes(a, b); areTimes {
+		return order == 0
+	}
 	switch a := a.(type) {
 	case []any:
 		b, isArray := b.([]any)

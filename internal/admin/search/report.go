@@ -21,6 +21,8 @@ type Report struct {
 	// Undecoded and Unevaluated are the records of which it is unknown whether they match.
 	Undecoded   Failures `json:"undecoded"`
 	Unevaluated Failures `json:"unevaluated"`
+	// AbsentFields has the fields that the expression reads, and that no record has.
+	AbsentFields []string `json:"absentFields,omitempty"`
 	// Unread names the offsets that were not read, with the reasons.
 	Unread []string `json:"unread,omitempty"`
 }
@@ -48,6 +50,9 @@ func (s *Search) Report() Report {
 	report := s.report
 	report.Read = s.read.Load()
 	report.WithoutCopy = int(s.withoutCopy.Load())
+	if s.where != nil {
+		report.AbsentFields = s.where.absentFields()
+	}
 	return report
 }
 
@@ -70,8 +75,11 @@ func (r Report) Problems() (problems []string) {
 	return append(problems, r.Unread...)
 }
 
-// Notes returns sentences about the records that were omitted on purpose.
+// Notes returns sentences about the records that were omitted on purpose, and about likely mistakes.
 func (r Report) Notes() (notes []string) {
+	for _, name := range r.AbsentFields {
+		notes = append(notes, fmt.Sprintf("No record has the field .%s, so it counted as null. Check its spelling.", name))
+	}
 	if r.Aborted > 0 {
 		notes = append(notes, fmt.Sprintf("Left out %s of aborted transactions.", humanize.Plural(r.Aborted, "record")))
 	}

@@ -7,10 +7,8 @@
 package search
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
@@ -41,7 +39,7 @@ type Selection struct {
 	Until string `json:"until,omitempty"`
 	// Last keeps only this many of the newest matches, of all partitions together.
 	Last int `json:"last,omitempty"`
-	// Key must equal the bytes of the key, or what its schema decodes it to.
+	// Key must equal the bytes of the key, or its value if the key is JSON or has a schema.
 	Key string `json:"key,omitempty"`
 	// Headers have the form NAME=VALUE, or NAME for any value.
 	Headers []string `json:"headers,omitempty"`
@@ -71,7 +69,7 @@ type Search struct {
 	selection      Selection
 	o              Options
 	offsets, times interval
-	lowerText      []byte
+	text           textMatcher
 	where          *expression // nil if there is none
 
 	read        atomic.Int64
@@ -94,7 +92,7 @@ func (i interval) contains(n int64) bool {
 // New checks a selection, and compiles its expression. An error is a mistake in the selection.
 func New(selection Selection, o Options) (*Search, error) {
 	all := interval{math.MinInt64, math.MaxInt64}
-	s := &Search{selection: selection, o: o, offsets: all, times: all, lowerText: bytes.ToLower([]byte(selection.Text))}
+	s := &Search{selection: selection, o: o, offsets: all, times: all, text: newTextMatcher(selection.Text)}
 	if selection.Last < 0 || selection.Last > MaxLast {
 		return nil, fmt.Errorf("cannot select the last %d records: choose 1 to %d, or a time range",
 			selection.Last, MaxLast)
@@ -194,7 +192,9 @@ func (s *Search) countOmitted(r *records.ScannedRecord, isHidden bool, err error
 func (s *Search) hasHeaders(r *records.ScannedRecord) bool {
 	for _, wanted := range s.selection.Headers {
 		name, value, hasValue := strings.Cut(wanted, "=")
-		isWanted := func(h record.Header) bool { return string(h.Key) == name && (!hasValue || string(h.Value) == value) }
+		isWanted := func(h record.Header) bool {
+			return string(h.Key) == name && (!hasValue || string(h.Value) == value || payload.IsBinaryInteger(h.Value, value))
+		}
 		if !slices.ContainsFunc(r.Headers, isWanted) {
 			return false
 		}
@@ -218,8 +218,11 @@ var errNoRegistry = errors.New("seems to have a schema, but no schema registry i
 // decode returns data as JSON, or nil if it has no schema.
 func (s *Search) decode(ctx context.Context, part payload.Part, data []byte) ([]byte, error) {
 	decoded, err := s.o.Decoder.JSON(ctx, part, data)
+	if err == nil {
+		return decoded.AsRead()
+	}
 	if !errors.Is(err, payload.ErrNoSchema) {
-		return decoded.JSON, err
+		return nil, err
 	}
 	if payload.HasSchemaHeader(data) {
 		return nil, fmt.Errorf("the %s %w", part, errNoRegistry)
@@ -233,19 +236,36 @@ func (s *Search) hasKey(ctx context.Context, key []byte) (bool, error) {
 		return true, nil
 	}
 	decoded, err := s.decode(ctx, payload.Key, key)
-	if err != nil || decoded == nil {
-		return false, err
+	hasSchema := decoded != nil
+	switch {
+	case err != nil:
+		return false, fmt.Errorf("%w; %s", err, keyTypeAdvice)
+	case hasSchema:
+		return isSameValue(decoded, wanted), nil
+	case !payload.IsText(key):
+		return false, errors.New("the key is not text; " + keyTypeAdvice)
 	}
-	// Nobody would type the quotes of a key whose schema is a string.
-	var unquoted string
-	isString := json.Unmarshal(decoded, &unquoted) == nil
-	return string(decoded) == wanted || (isString && unquoted == wanted), nil
+	// Other text is compared exactly, because the versions 1.1 and 1.10 differ.
+	mayBeJSON := len(key) > 0 && len(key) <= payload.MaxDecoded && strings.ContainsRune(`{["`, rune(key[0]))
+	return mayBeJSON && isSameValue(key, wanted), nil
+}
+
+const keyTypeAdvice = "if the keys are numbers, name their type with --key-type of `stele find`, as in --key-type long"
+
+// isSameValue reports whether a JSON document has the value that the user has typed. Nobody would type the quotes of a string.
+func isSameValue(document []byte, typed string) bool {
+	value, err := parseWhole(string(document))
+	if err != nil {
+		return false
+	}
+	typedValue, err := parseWhole(typed)
+	return value == any(typed) || (err == nil && equal(value, typedValue))
 }
 
 func (s *Search) hasText(ctx context.Context, r *records.ScannedRecord) (bool, error) {
-	contains := func(data []byte) bool { return bytes.Contains(bytes.ToLower(data), s.lowerText) }
+	contains := s.text.isIn
 	inHeader := func(h record.Header) bool { return contains(h.Key) || contains(h.Value) }
-	if len(s.lowerText) == 0 || contains(r.Key) || contains(r.Value) || slices.ContainsFunc(r.Headers, inHeader) {
+	if s.selection.Text == "" || contains(r.Key) || contains(r.Value) || slices.ContainsFunc(r.Headers, inHeader) {
 		return true, nil
 	}
 	key, keyErr := s.decode(ctx, payload.Key, r.Key)

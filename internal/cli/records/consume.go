@@ -1,13 +1,13 @@
 package records
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -30,6 +30,7 @@ type consumeOptions struct {
 	stopAtEnd  bool
 	count      int64
 	format     string
+	exec       string
 	isolation  string
 	schemas    *SchemaFlags
 
@@ -66,9 +67,13 @@ It does the same if a topic is deleted before its end is reached.
 
 A record counts as printed once it is written to standard output. To take only the first
 records of a group, use --count: with "| head", the records left in the pipe are lost to
-the group.`,
+the group. So are records that the reader of the pipe fails to store. To load a database,
+use --exec: it runs a shell command for each batch of up to 5,000 records, which the command
+gets as its input. A batch is committed only after the command has succeeded, and the first
+failure ends stele consume with status 1. After a crash, the command can get a batch again.`,
 		Example: `  stele consume greetings --from earliest --stop-at-end
   stele consume orders --group billing
+  stele consume orders --group loader --exec 'psql -c "copy orders from stdin csv"'
   stele consume orders --stop-at-end --value-schema order.proto
   stele consume jobs --share-group workers --count 10
   stele consume orders --from -1h --format '%p/%o@%e %k = %v'
@@ -90,6 +95,7 @@ the group.`,
 	flags.BoolVarP(&o.stopAtEnd, "stop-at-end", "e", false, "stop at the current end of the log")
 	flags.Int64VarP(&o.count, "count", "n", 0, "stop after this many records (0: no limit)")
 	flags.StringVar(&o.format, "format", "%v", "output format of a record")
+	flags.StringVar(&o.exec, "exec", "", "pass each batch to this shell `command`, and commit the batch only if it succeeds")
 	flags.StringVar(&o.isolation, "isolation", "read_committed", "read_committed or read_uncommitted")
 	o.schemas = AddSchemaFlags(cmd)
 	command.CompleteFlag(cmd, "isolation", "read_committed", "read_uncommitted")
@@ -174,7 +180,10 @@ func consume(e *command.Env, cmd *cobra.Command, o consumeOptions) error {
 		return err
 	}
 	defaultFormat := !cmd.Flags().Changed("format") && e.Output != "json"
-	if defaultFormat && e.OutputIsRedirected() {
+	if cmd.Flags().Changed("exec") && strings.TrimSpace(o.exec) == "" {
+		return command.Usagef("--exec needs a command")
+	}
+	if defaultFormat && e.OutputIsRedirected() && o.exec == "" {
 		print = warnOfLoss(print, notes)
 	}
 	if o.shareGroup != "" {
@@ -202,7 +211,7 @@ func consume(e *command.Env, cmd *cobra.Command, o consumeOptions) error {
 		stop := noteIfTurnedAway(ctx, e.Settings, notes)
 		defer stop()
 	}
-	loop := &consumeLoop{o: &o, notes: notes, print: print, out: bufio.NewWriterSize(e.Out, o.outputBufferSize())}
+	loop := &consumeLoop{o: &o, notes: notes, print: print, out: o.newBatchWriter(ctx, e.Out, notes)}
 	loop.checkTopics = func(ctx context.Context) error { return checkTopicsRemain(ctx, e, cmd, ids) }
 	err = loop.consume(ctx, settings, partitions)
 	switch {

@@ -1,7 +1,6 @@
 package records
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -34,7 +33,7 @@ type consumeLoop struct {
 	o     *consumeOptions
 	notes io.Writer // safe for concurrent use
 	print func(io.Writer, *kgo.Record) error
-	out   *bufio.Writer
+	out   batchWriter
 	// checkTopics fails if a topic has been deleted since the command started.
 	checkTopics func(context.Context) error
 
@@ -230,9 +229,17 @@ func (r *consumeLoop) findEnds(ctx context.Context, partitions []consumer.TopicP
 	}
 	if len(missing) > 0 {
 		r.lookups.Go(func() { r.progress.awaitEnds(ctx, r.c, missing) })
-	} else if furthest := r.progress.furthestEnd(); fromOffset && r.start.Value > furthest && r.o.group == "" {
-		fmt.Fprintf(r.notes, "note: --from %d is beyond the end: the next offset to be written is %d\n", r.start.Value,
-			furthest)
+		return nil
+	}
+	furthest := r.progress.furthestEnd()
+	if !fromOffset || r.start.Value <= furthest {
+		return nil
+	}
+	if err := admin.CheckNotATime(r.start.Value, furthest); err != nil {
+		return err
+	}
+	if r.o.group == "" {
+		fmt.Fprintf(r.notes, "note: --from %d is beyond the end: the next offset to be written is %d\n", r.start.Value, furthest)
 	}
 	return nil
 }
@@ -273,6 +280,10 @@ func (r *consumeLoop) printFetch(ctx context.Context, fetch *consumer.Fetch) (er
 			r.seek(tp, first)
 		}
 		return fmt.Errorf("%w: %w", errOutput, err)
+	}
+	// The next automatic commit is up to a second away, and a crash until then would repeat several batches.
+	if r.o.exec != "" && r.o.group != "" {
+		_ = r.c.Commit(ctx) // Poll or Close tries again, and reports a failure
 	}
 	return nil
 }

@@ -1,7 +1,6 @@
 package records
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"fmt"
@@ -95,7 +94,7 @@ func shareMember(
 	defer client.Close() // leaves the group
 	ctx, cancel := command.CancelWhenAllUnreachable(cmd.Context(), client, d)
 	defer cancel()
-	out := bufio.NewWriterSize(e.Out, 64<<10)
+	out := o.newBatchWriter(ctx, e.Out, notes)
 	for remaining >= 2*size-1 {
 		fetches := client.PollRecords(ctx, int(size))
 		records := fetches.Records()
@@ -118,7 +117,7 @@ func shareMember(
 // printAndAcknowledge releases the records if they cannot be printed.
 func printAndAcknowledge(
 	ctx context.Context, client *kgo.Client, records []*kgo.Record, status kgo.AckStatus,
-	print func(io.Writer, *kgo.Record) error, out *bufio.Writer,
+	print func(io.Writer, *kgo.Record) error, out batchWriter,
 ) (err error) {
 	for i := 0; i < len(records) && err == nil; i++ {
 		err = print(out, records[i])

@@ -67,7 +67,11 @@ type SchemaFlags struct {
 type schemaChoice struct {
 	part            payload.Part
 	schema, message string
+	// number is --key-type.
+	number string
 }
+
+var numberTypes = strings.Join(payload.NumberTypes, ", ")
 
 // AddSchemaFlags adds the schema flags to a command that reads records.
 func AddSchemaFlags(cmd *cobra.Command) *SchemaFlags {
@@ -85,6 +89,8 @@ func newSchemaFlags(cmd *cobra.Command, usage string) *SchemaFlags {
 		part := string(c.part)
 		flags.StringVar(&c.schema, part+"-schema", "", fmt.Sprintf(usage, part))
 		flags.StringVar(&c.message, part+"-message", "", "Protobuf message type, if --"+part+"-schema has several")
+		flags.StringVar(&c.number, part+"-type", "", "the "+part+"s are binary numbers, as Java writes them: "+numberTypes)
+		command.CompleteFlag(cmd, part+"-type", payload.NumberTypes...)
 	}
 	flags.StringArrayVar(&f.protoPaths, "proto-path", nil, "directory with imported .proto files; may be repeated")
 	return f
@@ -94,8 +100,8 @@ func newSchemaFlags(cmd *cobra.Command, usage string) *SchemaFlags {
 func NewDecoder(e *command.Env, cmd *cobra.Command, f *SchemaFlags) (*payload.Decoder, error) {
 	decoder := &payload.Decoder{Schemas: map[payload.Part]*payload.Schema{}}
 	if f.raw {
-		if slices.ContainsFunc(f.choices, func(c *schemaChoice) bool { return c.schema != "" }) {
-			return nil, command.Usagef("--raw cannot be combined with --key-schema or --value-schema")
+		if slices.ContainsFunc(f.choices, func(c *schemaChoice) bool { return c.schema+c.number != "" }) {
+			return nil, command.Usagef("--raw cannot be combined with --key-schema or --value-schema, or with a type")
 		}
 		return decoder, nil
 	}
@@ -110,6 +116,12 @@ func NewDecoder(e *command.Env, cmd *cobra.Command, f *SchemaFlags) (*payload.De
 	for _, c := range f.choices {
 		if c.schema == "" && c.message != "" {
 			return nil, command.Usagef("--%[1]s-message needs --%[1]s-schema", c.part)
+		}
+		if c.number != "" {
+			decoder.Schemas[c.part] = payload.NumberSchema(c.number)
+			if decoder.Schemas[c.part] == nil || c.schema != "" {
+				return nil, command.Usagef("--%[1]s-type %s: use one of %s, and no --%[1]s-schema", c.part, c.number, numberTypes)
+			}
 		}
 		if c.schema == "" {
 			continue
