@@ -27,7 +27,7 @@ var destructiveCommands = []string{
 var harmlessNames = strings.Fields(`compare import level register
 	acknowledge add adopt archive-metadata bash bundle cancel check compat consume create
 	describe dev disable disconnect dump enable events execute explain find find-hanging fish format get history info list
-	demote log-dirs logins maintenance pause plan powershell prepare converge produce producers ready renew report restart resume serve
+	demote log-dirs logins maintenance pause plan powershell prepare converge produce producers ready recover renew report restart resume serve
 	set show status temp test undelete undo update use verify zsh`)
 
 func TestEveryDestructiveCommandPreviewsAndConfirmsInTheSameWay(t *testing.T) {

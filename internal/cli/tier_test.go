@@ -193,12 +193,14 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 	n.expect("topic delete --yes orders", 0)
 	n.as("eve").expect("backup restore --yes --all --cluster-id tiered --url file://"+store, 1, "CLUSTER_AUTHORIZATION_FAILED")
 	n.expect("backup restore --yes --all -r 2", 1, "--replication-factor")
+	n.await("backup restore --yes --all", 1, "is still running", "--rehearse")
+	old.expect("backup status", 0)
+	old.Stop()
 	n.await("backup restore --all --dry-run", 0, "orders 0 0-3", "group ahead had committed 5", "nothing was changed",
 		"producers have already connected")
 	n.expect("topic describe orders", 1)
-	old.expect("backup status", 0)
 
-	n.expect("backup restore --yes --all", 0, "3 committed offsets", "4 ACLs, 1 quota, 1 credential", "store epoch 1")
+	n.expect("backup restore --yes --all", 1, "has finished", "3 committed offsets", "4 ACLs, 1 quota, 1 credential", "store epoch 1")
 	n.expect("topic describe plain", 0, "cleanup.policy=compact")
 	n.expect("config get --topic last retention.ms", 0, "99999999")
 	n.expect("quota list", 0, "alice")
@@ -246,7 +248,7 @@ func TestRestoreOfATieredTopicCompletesItsTransactions(t *testing.T) {
 	n := startTiered(t, store)
 	n.expect("backup restore --yes", 2, "--all")
 	n.expect("backup restore --yes orders", 1, "first run `stele backup restore --all`")
-	n.expect("backup restore --yes --all", 0, "up to the last upload", "may lack its records from offset 2 on")
+	n.expect("backup restore --yes --all", 1, "has finished", "up to the last upload", "may lack its records from offset 2 on")
 	out := n.expect("consume orders --from earliest --stop-at-end --isolation read_committed --format %k", 0)
 	if out != "c\n" {
 		t.Errorf("read_committed returned %q", out)
@@ -267,7 +269,7 @@ func TestRestoreKeepsInheritedRetention(t *testing.T) {
 	old.Stop()
 
 	n := startTiered(t, store)
-	out := n.expect("backup restore --yes --all", 0)
+	out := n.expect("backup restore --yes --all", 1, "has finished")
 	n.send(n.client(), "d", "e")
 	n.await("backup verify", 0, "-2 ") // retention precedes this upload
 	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b d e")
@@ -286,7 +288,7 @@ func TestRepeatedRestoreDoesNotUndoLaterChanges(t *testing.T) {
 	store, old := lostCluster(t)
 	old.Stop()
 	n := startTiered(t, store)
-	n.expect("backup restore --yes --all", 0, "4 ACLs, 1 quota, 1 credential")
+	n.expect("backup restore --yes --all", 1, "has finished", "4 ACLs, 1 quota, 1 credential")
 	adm := kadm.NewClient(n.client())
 	_, err := adm.DeleteACLs(t.Context(), kadm.NewACLs().Allow("User:eve").AllowHosts().Topics("orders").
 		ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpAny))
@@ -328,7 +330,7 @@ func TestRestoreReportsADamagedPartitionAndSucceedsAfterItsRepair(t *testing.T) 
 			n.expect("backup repair --yes orders --partition 1", 1, "no partition orders-1")
 			n.expect("backup repair orders --partition 0 --dry-run", 0, c.lost)
 			n.expect("backup repair --yes orders --partition 0", 0, c.lost)
-			n.expect("backup restore --yes --all --accept-loss", 0)
+			n.expect("backup restore --yes --all --accept-loss", 1, "has finished")
 			if r := n.send(n.client(), "d"); r.Offset != 2+extension.MinGap {
 				t.Errorf("the next record got offset %d", r.Offset)
 			}

@@ -132,14 +132,14 @@ func TestUndeleteFallsBackToTheBackup(t *testing.T) {
 	n.expect("topic delete --yes orders", 0, "Restore point before-deletion-")
 	n.await("topic list --deleted", 0, "no running broker has partition 0")
 
-	n.await("topic undelete orders", 0, "the backup is used")
+	n.await("topic undelete orders", 1, "the backup is used", "has finished", "may be wrong: billing")
 	n.expectCommitted("orders", "a b")
 	n.expectOffsets("billing", 1)
 
 	// The name is taken now, and the advice must work as printed.
 	_, rejection := n.try("topic undelete orders", 0)
 	advice := regexp.MustCompile(`backup restore \S+ \S+ --replace`).FindString(fmt.Sprint(rejection))
-	n.expect(advice+" --yes", 0, "Restored")
+	n.expect(advice+" --yes", 1, "Restored", "has finished")
 	n.expectCommitted("orders", "a b")
 }
 

@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -77,6 +80,9 @@ func (s standby) awaitValues(topic, want string) {
 	})
 }
 
+// pass lets virtual time go by.
+func pass(d time.Duration) { <-time.After(d) }
+
 func write(c *virtual.Trio, topic, value string) {
 	c.T.Helper()
 	client := c.NewClient(kgo.DisableIdempotentWrite())
@@ -116,7 +122,7 @@ func restoreFromBackup(c *virtual.Trio, options restore.Options) *restore.Restor
 func TestRestorePointsCompleteWhileABrokerIsFarAway(t *testing.T) {
 	withPair(t, func(s standby) {
 		s.Network.Delay(3, 40*time.Millisecond)
-		time.Sleep(time.Second)
+		pass(time.Second)
 		write(s.source, orders, "late")
 		s.awaitPoint()
 		takePoint(s.source, "far")
@@ -141,7 +147,7 @@ func (s standby) bulkFallsBehind() {
 	write(s.source, bulk, "lost")
 	write(s.source, orders, "late")
 	s.source.Commit("shop", orders, 2)
-	time.Sleep(10 * time.Second)
+	pass(10 * time.Second)
 	s.loseSource()
 }
 
@@ -212,6 +218,76 @@ func TestACompletePointOfAStandbysBackupIsAStateOfItsSource(t *testing.T) {
 	})
 }
 
+// startBank makes 20 transfers a second at the source, until stop is called. Each is a transaction with a record in the compacted
+// topic balances, and in each partition of orders.
+func (s standby) startBank() (stop func()) {
+	s.source.CreateTopic("balances", 0, "cleanup.policy=compact")
+	s.awaitPoint()
+	producer := s.source.NewClient(kgo.TransactionalID("bank"))
+	ctx := s.T.Context()
+	var isStopped atomic.Bool
+	var bank sync.WaitGroup
+	bank.Go(func() {
+		for i := 0; !isStopped.Load() && !s.T.Failed(); i++ {
+			transfer := []*kgo.Record{{Topic: "balances", Key: fmt.Append(nil, i), Value: []byte("t")}}
+			for partition := range int32(3) {
+				transfer = append(transfer, &kgo.Record{Topic: orders, Partition: partition, Value: []byte("t")})
+			}
+			err := errors.Join(producer.BeginTransaction(), producer.ProduceSync(ctx, transfer...).FirstErr(),
+				producer.EndTransaction(ctx, kgo.TryCommit))
+			if err != nil {
+				s.T.Errorf("transfer %d: %v, want no error", i, err)
+			}
+			pass(50 * time.Millisecond)
+		}
+	})
+	return func() {
+		isStopped.Store(true)
+		bank.Wait()
+	}
+}
+
+// expectWholeTransfers checks that the standby has at least so many transfers, and no part of another transfer.
+func (s standby) expectWholeTransfers(atLeast int) {
+	s.T.Helper()
+	for transfers := atLeast; transfers < atLeast+100; transfers++ {
+		if s.ExpectValues("balances", strings.TrimSpace(strings.Repeat("t ", transfers))) == nil {
+			s.Must(s.ExpectValues(orders, allValues+strings.Repeat(" t", 3*transfers)))
+			return
+		}
+	}
+	s.T.Errorf("want at least %d transfers: %v", atLeast, s.ExpectValues("balances", ""))
+}
+
+func TestTopicsThatGoOnWithoutALaggingTopicHaveWholeTransactions(t *testing.T) {
+	withPair(t, func(s standby) {
+		declare(s.source, loader, extension.Application{Name: "bank", Writes: []string{orders, "balances"}, TransactionalIDs: []string{"bank"}})
+		defer s.startBank()()
+		s.pause(bulk)
+		write(s.source, bulk, "lost")
+		pass(10 * time.Second)
+		_, err := mirror.ForcePromotion(s.T.Context(), s.Client, east, mirror.ForceOptions{})
+		s.Must(err)
+		s.expectWholeTransfers(110)
+	})
+}
+
+func TestAStandbysBackupHasWholeTransactions(t *testing.T) {
+	withPair(t, func(s standby) {
+		stop := s.startBank()
+		pass(2 * time.Second)
+		for _, id := range s.IDs {
+			s.Network.Hold(2, id, 3*time.Second) // the partitions of one broker fall behind
+		}
+		pass(time.Second)
+		takePoint(s.Trio, "busy")
+		stop()
+		s.LoseAllDisks()
+		restoreFromBackup(s.Trio, restore.Options{Point: "busy"})
+		s.expectWholeTransfers(1)
+	})
+}
+
 func TestTheStandbyFollowsARestoreAndItsUndo(t *testing.T) {
 	withPair(t, func(s standby) {
 		s.source.Commit("shop", orders, 1)
@@ -238,7 +314,7 @@ func TestTheStandbyFollowsARestoreAndItsUndo(t *testing.T) {
 func deleteTopic(c *virtual.Trio, name string) (deleted topics.DeletedTopic) {
 	_, err := c.Admin.DeleteTopic(c.T.Context(), name)
 	c.Must(err)
-	time.Sleep(20 * time.Second) // the standby learns of the deletion
+	pass(20 * time.Second) // the standby learns of the deletion
 	list, err := topics.ListDeleted(c.T.Context(), c.Client, name)
 	c.Must(err)
 	return list.Topics[len(list.Topics)-1]
@@ -273,7 +349,7 @@ func TestTheStandbyKeepsATopicThatWasOnlyCreatedAgainUntilItIsToldToFollow(t *te
 	withPair(t, func(s standby) {
 		deleteTopic(s.source, orders)
 		s.source.CreateTopic(orders, 1)
-		time.Sleep(time.Minute)
+		pass(time.Minute)
 		s.Must(s.ExpectValues(orders, allValues))
 		_, err := mirror.Follow(s.T.Context(), s.Client, linkTo(s.source, east), mirror.PromoteOptions{}, false)
 		s.Must(err)
@@ -302,7 +378,7 @@ func TestTheRecordsThatEitherClusterDiscardsCanBeSentAgainOnce(t *testing.T) {
 			s.Must(producer.ProduceSync(s.T.Context(), &kgo.Record{Topic: orders, Value: []byte(value)}).FirstErr())
 			s.Must(producer.EndTransaction(s.T.Context(), outcome))
 		}
-		time.Sleep(10 * time.Second)
+		pass(10 * time.Second)
 		_, err := mirror.ForcePromotion(s.T.Context(), s.Client, east, mirror.ForceOptions{Exact: true})
 		s.Must(errors.Join(err, s.ExpectValues(orders, allValues)))
 		s.sendDiscarded(s.Trio)
@@ -311,7 +387,7 @@ func TestTheRecordsThatEitherClusterDiscardsCanBeSentAgainOnce(t *testing.T) {
 		write(s.source, orders, "stray")
 		_, err = mirror.Follow(s.T.Context(), s.source.Client, linkTo(s.Trio, "west"), mirror.PromoteOptions{}, false)
 		s.Must(err)
-		time.Sleep(20 * time.Second)
+		pass(20 * time.Second)
 		s.sendDiscarded(s.source)
 		s.Must(s.ExpectValues(orders, allValues+" committed stray"))
 	})

@@ -157,7 +157,6 @@ func planOnce(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o Opt
 		ofStore(r.listStore),
 		ofStore(r.choosePoint),
 		r.checkLost,
-		ofStore(r.checkMayTakeOver),
 		r.chooseTopics,
 		ofStore(r.readManifests),
 		r.checkNotEmptied,
@@ -168,6 +167,7 @@ func planOnce(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o Opt
 		r.keepRetention,
 		r.checkTopics,
 		r.checkCoordinators,
+		ofStore(r.checkMayTakeOver), // last, because it may wait
 	)
 	if err != nil {
 		return nil, err

@@ -44,6 +44,16 @@ func (s *stage) stele(line string) string {
 	return string(out)
 }
 
+// restoreWithDoubts runs a restore that must finish. It may say that the results of the groups which go back may be wrong.
+func (s *stage) restoreWithDoubts(arguments string) string {
+	s.t.Helper()
+	out, err := must(steleCLI{s.bootstrap}.command(s.timeoutContext(), strings.Fields("backup restore "+arguments)...)).CombinedOutput()
+	if err != nil && !strings.Contains(string(out), "the restore has finished") {
+		s.t.Fatalf("the restore has failed: %v\n%s", err, out)
+	}
+	return string(out)
+}
+
 func (s *stage) restart(whileStopped func(dataDir string)) {
 	s.t.Helper()
 	s.must(s.nodes[0].Stop())
@@ -76,7 +86,7 @@ var rewinds = []struct {
 	{"a replaced topic", nodeWithBackup, false, func(r rewinding) *stage {
 		r.stele("backup create before")
 		r.lose()
-		r.stele("backup restore ledger quiet --replace --yes --until before")
+		r.restoreWithDoubts("ledger quiet --replace --yes --until before")
 		return r.stage
 	}},
 	{"a forced promotion", singleNode, false, func(r rewinding) *stage {
@@ -285,7 +295,7 @@ func TestStreamsIsExactAfterARestoreIfItDiscardsItsStateAsAdvised(t *testing.T) 
 	atPoint := maps.Clone(d.words)
 	countMore()
 
-	advice := s.stele("backup restore --all --replace --yes --until before")
+	advice := s.restoreWithDoubts("--all --replace --yes --until before")
 	if !strings.Contains(advice, "stop every instance of count and delete its state directory") {
 		t.Fatalf("want the restore to name the Streams application, got:\n%s", advice)
 	}
