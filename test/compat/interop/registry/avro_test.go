@@ -76,12 +76,14 @@ func (g *generator) schema(place string, depth int) (text, defaultValue string) 
 	for i := range g.pick(place+"fields", 5) {
 		at := fmt.Sprint(place, "f", i)
 		typ, value := g.schema(at, depth+1)
-		field := fmt.Sprintf(`{"name":"%s%d","type":%s`, g.oneOf(at+"name", "a", "b"), i, typ)
+		name := fmt.Sprint(g.oneOf(at+"name", "a", "b"), i)
+		field := fmt.Sprintf(`{"name":%q,"type":%s`, name, typ)
 		if value != "" && g.pick(at+"default", 2) == 0 {
 			field += `,"default":` + g.oneOf(at+"value", value, value, value, value, value, value, value, "null")
 		}
 		alias := g.oneOf(at+"alias", "", "", fmt.Sprintf(`,"aliases":["a%d"]`, i), fmt.Sprintf(`,"aliases":["b%d","a0"]`, i))
-		fields = append(fields, field+alias+"}")
+		// Java throws an exception instead of giving a verdict if a field has its own name as an alias. Stele ignores that alias.
+		fields = append(fields, field+strings.ReplaceAll(alias, name, "unused")+"}")
 	}
 	return start + `"fields":[` + strings.Join(fields, ",") + "]}", ""
 }
