@@ -47,12 +47,7 @@ func compileAvro(sources []source, l *limits) (_ codec, err error) {
 	var cache avro.SchemaCache
 	var parsed *avro.Schema
 	for _, s := range sources {
-		// Many writers do not check names and defaults, and their consumers read the records all the same.
-		parsed, err = cache.Parse(s.text, avro.WithLaxNames(nil))
-		if err != nil {
-			parsed, err = cache.Parse(withOnlyLayout(s.text), avro.WithLaxNames(nil))
-		}
-		if err != nil {
+		if parsed, err = parseAsReader(&cache, s.text); err != nil {
 			return nil, err
 		}
 	}
@@ -60,8 +55,21 @@ func compileAvro(sources []source, l *limits) (_ codec, err error) {
 	return avroCodec{root, l}, err
 }
 
-// withOnlyLayout returns a schema without the attributes that have no effect on the bytes of a record, or text if it is not JSON.
-func withOnlyLayout(text string) string {
+// parseAsReader parses a schema without the rules that have no effect on the bytes of a record. Many writers do not check those
+// rules, and their consumers read the records all the same. A valid schema keeps its defaults and logical types.
+func parseAsReader(cache *avro.SchemaCache, text string) (*avro.Schema, error) {
+	parsed, err := cache.Parse(text, avro.WithLaxNames(nil))
+	for _, attributes := range [][]string{{"default", "order", "aliases", "doc"}, {"logicalType"}} {
+		if err != nil {
+			text = withoutAttributes(text, attributes)
+			parsed, err = cache.Parse(text, avro.WithLaxNames(nil))
+		}
+	}
+	return parsed, err
+}
+
+// withoutAttributes removes some attributes from each type and field of a schema. It returns text if that is not JSON.
+func withoutAttributes(text string, attributes []string) string {
 	var strip func(node any)
 	strip = func(node any) {
 		switch node := node.(type) {
@@ -70,7 +78,7 @@ func withOnlyLayout(text string) string {
 				strip(element)
 			}
 		case map[string]any:
-			for _, name := range []string{"default", "order", "aliases", "doc"} {
+			for _, name := range attributes {
 				delete(node, name)
 			}
 			for _, member := range node {

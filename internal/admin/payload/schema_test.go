@@ -167,8 +167,8 @@ func TestProtobufWithImportsReferencesAndNestedTypes(t *testing.T) {
 	wantError(t, "no message type", err, "shop.Order, shop.Order.Item")
 	s, err := registry.BySubject(t.Context(), "s2", Latest, "Order.Item")
 	must(t, err)
-	const text = `{"id":"18446744073709551615","price":{"units":"12"},"buyer":{"name":"é"},` +
-		`"extra":{"@type":"a/Customer","name":"b"},"tax":{"scale":2}}`
+	const text = `{"id":"18446744073709551615","price":{"currency_code":"","units":"12","nanos":0},"buyer":{"name":"é"},` +
+		`"extra":{"@type":"a/Customer","name":"b"},"tax":{"value":"","precision":0,"scale":2},"open":[]}`
 	data, err := s.Encode(t.Context(), []byte(text))
 	if header := "\x00\x00\x00\x00\x02\x04\x02\x00"; !strings.HasPrefix(string(data), header) {
 		t.Fatalf("encoded %q, %v; want the header %q", data, err, header)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of `make interop` on Debian; run it as root. System packages: kcat, confluent-kafka
-# for Python, a JDK, Maven, npm, librdkafka's build tools, MIT Kerberos, OpenSSL, testssl.sh, Prometheus, Alertmanager
-# and an SMTP server. Per user:
+# for Python, a JDK, Maven, npm, librdkafka's build tools, MIT Kerberos, OpenSSL, testssl.sh, Prometheus, Alertmanager,
+# PostgreSQL and an SMTP server. Per user:
 # Apache Kafka, an S3 server, emulators of Azure Blob Storage and Google Cloud Storage, an OpenID Connect server, and the
 # PyPI and npm clients.
 set -euo pipefail
@@ -31,6 +31,7 @@ command -v testssl >/dev/null 2>&1 || want+=(testssl.sh)
 command -v promtool >/dev/null 2>&1 || want+=(prometheus)
 command -v prometheus-alertmanager >/dev/null 2>&1 || want+=(prometheus-alertmanager)
 /usr/bin/python3 -c 'import aiosmtpd' >/dev/null 2>&1 || want+=(python3-aiosmtpd)
+compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || want+=(postgresql)
 [ -f /usr/include/zlib.h ] || want+=(zlib1g-dev)
 [ -f /usr/include/zstd.h ] || want+=(libzstd-dev)
 
