@@ -119,9 +119,9 @@ const createOrders = "topic create orders -c remote.storage.enable=true -c inter
 
 // lostCluster returns a store and the running cluster that wrote it. The topic orders has the records a to e, of which
 // the last is not uploaded.
-func lostCluster(t *testing.T) (store string, old *tieredNode) {
+func lostCluster(t *testing.T, settings ...string) (store string, old *tieredNode) {
 	store = t.TempDir()
-	old = startTiered(t, store)
+	old = startTiered(t, store, settings...)
 	old.expect(createOrders, 0)
 	old.expect("topic create plain -p 2 -c cleanup.policy=compact", 0)
 	old.send(old.client(), "a", "b", "c", "d", "e")
@@ -177,7 +177,8 @@ func TestTierStatusVerifyAndDescribe(t *testing.T) {
 
 func TestSecuredClusterIsRestored(t *testing.T) {
 	t.Parallel()
-	store, old := lostCluster(t)
+	oldDisk := "log.dirs=" + t.TempDir()
+	store, old := lostCluster(t, oldDisk)
 	old.expect("backup restore --yes --all", 1, "has not lost its metadata")
 	startTiered(t, store, "cluster.id=other").expect("backup restore --yes --all", 1, "needs the same cluster.id")
 	startTiered(t, store, "authorizer.class.name=", "super.users=").expect("backup restore --yes --all", 1, "--without-acls")
@@ -220,6 +221,7 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 		t.Errorf("the restored user sees %+v: %v", ends, err)
 	}
 
+	old = startTiered(t, store, oldDisk)
 	old.send(old.client(), "zombie", "zombie")
 	old.await("backup status", 1, "taken over by a cluster of store epoch 1")
 	old.expect("topic delete --yes orders", 0)

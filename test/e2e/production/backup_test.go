@@ -79,7 +79,13 @@ func undoADeployment(c *production.Cluster) {
 		goBack := c.Commands("backup.md", "Go back", "invoices --group billing", ofBankAndTotals)
 		preview, _, _ := strings.Cut(goBack, "\n")
 		c.Await(preview, "This would restore") // once the sessions of the killed members have expired
-		undo := regexp.MustCompile(`(?s)To undo this restore.*?--until (\S+)`).FindStringSubmatch(c.Sh(goBack))
+		out, err := c.Try(goBack)
+		c.Log(out)
+		// The restore may doubt a group that goes back with the ledger. The suite checks the results of every application.
+		if err != nil && !strings.Contains(out, "the restore has finished") {
+			c.Fatal(err)
+		}
+		undo := regexp.MustCompile(`(?s)To undo this restore.*?--until (\S+)`).FindStringSubmatch(out)
 		if undo == nil {
 			c.Fatal("the restore printed no undo command, want one with a restore point")
 		}
