@@ -39,7 +39,7 @@ func withSites(t *testing.T, test func(s *sites)) {
 		_, err := mirror.Create(t.Context(), s.standby.Client, link)
 		c.Must(err)
 		c.Eventually(func() error { return s.standby.ExpectValues("orders", "0@0 1@0 2@0") })
-		time.Sleep(5 * time.Second) // the link's restore point is now later than the backup's
+		<-time.After(5 * time.Second) // the link's restore point is now later than the backup's
 		test(s)
 	})
 }
@@ -100,7 +100,7 @@ func TestAfterTheLossOfThePrimaryTheStandbyComesBeforeAnOlderBackup(t *testing.T
 
 		s.LoseAllDisks()
 		s.places.Cluster = s.Client
-		time.Sleep(20 * time.Second) // the link meets the empty cluster
+		<-time.After(20 * time.Second) // the link meets the empty cluster
 		s.expect("", "applications wait", "standby promote east --force", "backup restore --all")
 	})
 }
@@ -110,7 +110,7 @@ func TestTheBackupComesBeforeAStandbyThatHasFallenBehind(t *testing.T) {
 		for _, id := range s.standby.IDs {
 			s.standby.Kill(id)
 		}
-		time.Sleep(10 * time.Second)
+		<-time.After(10 * time.Second)
 		s.takePoint("second")
 		s.killPrimary()
 		s.standby.Heal()

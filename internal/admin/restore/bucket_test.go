@@ -112,7 +112,7 @@ func TestATestClusterCannotTakeTheBucketOfARunningCluster(t *testing.T) {
 				// The operator tries the other advice of doctor.
 				test.Must(topics.AdmitApplications(t.Context(), test.Client))
 				test.CreateTopic("experiment", 1)
-				time.Sleep(time.Minute)
+				<-time.After(time.Minute)
 				expectError(t, resolve(test), "still running")
 
 				stored, err := bucketOf(production).Topics(t.Context())
@@ -130,9 +130,9 @@ func TestARestoreWaitsOnlyBrieflyForALostCluster(t *testing.T) {
 	for lostFor, maxWait := range map[time.Duration]time.Duration{0: 30 * time.Second, 6 * time.Minute: 10 * time.Second} {
 		t.Run(fmt.Sprint("lost for ", lostFor), func(t *testing.T) {
 			withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
-				time.Sleep(time.Minute)
+				<-time.After(time.Minute)
 				c.LoseAllDisks()
-				time.Sleep(lostFor)
+				<-time.After(lostFor)
 				began := time.Now()
 				c.Must(runRestore(c, restore.Options{}))
 				if took := time.Since(began); took > maxWait {
@@ -150,7 +150,7 @@ func TestARestoreDoesNotTakeItsOwnHeartbeatsForThoseOfTheOldCluster(t *testing.T
 		// Without the owner document, the store admits the empty cluster.
 		c.Must(bucketOf(c).Store.Delete(t.Context(), []string{bucketOf(c).ClusterKey("owner")}))
 		c.Must(topics.AdmitApplications(t.Context(), c.Client))
-		time.Sleep(15 * time.Second)
+		<-time.After(15 * time.Second)
 		c.Must(runRestore(c, restore.Options{Point: "orders"}))
 		c.Must(c.ExpectValues("orders", allOrders))
 	})
@@ -190,7 +190,7 @@ func TestAPurgeFreesTheDisksAndLeavesTheBackupAlone(t *testing.T) {
 		_, err := topics.Delete(t.Context(), c.Client, "orders")
 		c.Must(err)
 		c.Must(topics.PurgeDeleted(t.Context(), c.Client, "orders", id))
-		time.Sleep(time.Minute)
+		<-time.After(time.Minute)
 		c.Must(runRestore(c, restore.Options{Topics: []string{"orders"}, Point: "orders"}))
 		c.Must(c.ExpectValues("orders", allOrders))
 	})
@@ -250,7 +250,7 @@ func TestTheBrokersFindACorruptRecordInTheBackupAndUploadItAgain(t *testing.T) {
 	withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
 		partition := kafka.TopicIDPartition{TopicID: topicID(c, "orders")}
 		corrupt(c, objectsOf(c, bucketOf(c).Key(partition, ""), ".segment")[0])
-		time.Sleep(90 * time.Second)
+		<-time.After(90 * time.Second)
 		verified, err := bucketOf(c).Verify(t.Context(), partition, true, func(int64) {})
 		if err != nil || len(verified.Problems) > 0 {
 			t.Errorf("the backup has the problems %q (%v), want it repaired", verified.Problems, err)
@@ -272,7 +272,7 @@ func TestACorruptRecordThatOnlyTheHistoryHasIsAFindingUntilItIsGivenUp(t *testin
 		c.Must(err)
 		takePoint(c, "trimmed")
 		corrupt(c, objectsOf(c, bucketOf(c).Key(partition, ""), ".segment")[0])
-		time.Sleep(90 * time.Second)
+		<-time.After(90 * time.Second)
 		expectFinding := func(want bool) {
 			t.Helper()
 			c.Eventually(func() error {
