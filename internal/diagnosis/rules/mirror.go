@@ -110,12 +110,13 @@ func (l mirrorLink) emptiedSource() Finding {
 	f := Finding{
 		Check: MirrorSourceEmptied, Severity: Critical,
 		Advice: fmt.Sprintf("if the source was rebuilt, move the applications here with `stele mirror promote %s --force`, and then "+
-			"run `stele mirror follow` at the source; if the topics were deleted on purpose, delete them here too", operand(l.Name)),
+			"run `stele mirror follow NAME --source ADDRESS` at the source; if the topics were deleted on purpose, delete them here too", operand(l.Name)),
 	}
 	if l.Sync != nil && l.Sync.PromotedAndGone > 0 {
 		gone += l.Sync.PromotedAndGone
 		f.Severity = Warning
-		f.Advice = "run `stele mirror follow` at the source to copy the topics back, or delete this link if you no longer need the source"
+		f.Advice = "to copy the topics back, run `stele mirror follow NAME --source ADDRESS` at the source, with the address of this " +
+			"cluster; if you no longer need the source, delete this link"
 	}
 	f.Summary = fmt.Sprintf("the source of the link %s has lost its topics, so their records are only in this cluster", l.Name)
 	if 2*gone > len(l.topics) {
@@ -201,15 +202,17 @@ func (l mirrorLink) missing() Finding {
 	f := Finding{
 		Check: MirrorRecordsMissing, Severity: Warning,
 		Summary: fmt.Sprintf("records of the source of the link %s were not mirrored", l.Name),
-		Advice: "read what the source still has, and produce it again if it is needed; this ends when the link is deleted, or " +
-			"when you acknowledge it",
+		Advice: "after a failover, run `stele mirror follow` at the source, where `stele redrive --discarded` then gets the records; " +
+			"otherwise read what the source still has, produce it again if it is needed, and delete the link or acknowledge this",
 	}
+	// The source's own finding records-discarded then lasts for as long as the records can be saved.
+	sourceHasDiscarded := l.Sync != nil && l.Sync.SourceFollows
 	for _, t := range l.topics {
 		for _, r := range t.Missed {
 			f.Evidence = append(f.Evidence, fmt.Sprintf("%s-%d: the source deleted offsets %d to %d before they were copied",
 				t.Topic, r.Partition, r.From, r.To-1))
 		}
-		if t.Promotion == nil {
+		if t.Promotion == nil || sourceHasDiscarded {
 			continue
 		}
 		for _, p := range t.Promotion.Partitions {
