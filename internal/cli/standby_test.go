@@ -234,6 +234,7 @@ func TestAStandbyFollowsRevocationsAndRejectsChangesThatItsLinkWouldUndo(t *test
 	p.awaitLogin(billing, p.west, false)
 	p.west.expect(0, "events", "credential deleted", "the entry of an application follows")
 
+	p.west.expect(1, "mirror follow mistyped --standby --dry-run", "a new login would lock it out")
 	for _, change := range []string{
 		"user delete shop --yes", "acl add --allow-principal User:eve --operation read --topic orders",
 		"acl remove --allow-principal User:shop --operation write --topic orders --yes", "quota set --user shop producer_byte_rate=7", p.apply(),

@@ -321,13 +321,16 @@ func (f *forcing) plan(ctx context.Context) (pointPlan, error) {
 
 // checkLoss returns ErrMustChoose if a plan discards more than the last few seconds, and the operator has not asked for that.
 func (f *forcing) checkLoss(plan pointPlan) error {
-	// A promotion that has begun has passed this check, and its leaders no longer see the source.
-	if f.options.Exact || f.hasBegun {
+	if f.options.Exact {
 		return nil
 	}
 	var total, oldestPoint int64
 	var counts []string
 	for _, t := range f.remaining {
+		// Such a topic has passed this check, and its leaders no longer see the source.
+		if t.State == extension.MirrorPromoting {
+			continue
+		}
 		planned, discarded := plan[t.ID], int64(0)
 		for partition, end := range planned.Target.Ends {
 			later := planned.LogEnds[partition] - end

@@ -178,6 +178,14 @@ func TestAForcedPromotionAsksBeforeItDiscardsMuchOfATiedTopic(t *testing.T) {
 			declare(c, shop, loader)
 			c.Commit("loader", orders, 1)
 		},
+		"a group's dead letters": func(c *virtual.Trio) {
+			declare(c, shop, loader)
+			_, err := c.Admin.AlterTopicConfigs(c.T.Context(), []kadm.AlterConfig{{Name: "errors.deadletterqueue.group.enable", Value: new("true")}}, bulk)
+			c.Must(err)
+			c.Commit("shop", orders, 1)
+			deadLetters := []kadm.AlterConfig{{Name: "errors.deadletterqueue.topic.name", Value: new(bulk)}}
+			c.Must(topics.AlterConfigs(c.T.Context(), c.Client, topics.ConfigTarget{Group: "shop"}, deadLetters, false))
+		},
 		"an undeclared group": func(c *virtual.Trio) {
 			declare(c, shop, loader)
 			c.Commit("stranger", bulk, 1)
@@ -215,6 +223,49 @@ func TestACompletePointOfAStandbysBackupIsAStateOfItsSource(t *testing.T) {
 		if got := s.Committed("shop", orders); got != [3]int64{1, 1, 1} || !restored.Exact {
 			s.T.Errorf("the group is at %v, and the restore is exact: %t; want offset 1, and true", got, restored.Exact)
 		}
+	})
+}
+
+func TestAStandbysBackupIsNotCompleteWhileItsLinksPointIsOld(t *testing.T) {
+	withPair(t, func(s standby) {
+		s.bulkFallsBehind()
+		pass(6 * time.Minute)
+		ctx, cancel := context.WithTimeout(s.T.Context(), time.Minute)
+		defer cancel()
+		if _, err := backup.CreateRestorePoint(ctx, s.Client, "old", nil); err == nil {
+			s.T.Error("the point is complete, want it incomplete: a restore would drop a record that was mirrored six minutes ago")
+		}
+	})
+}
+
+func TestAReplacedMirrorIsKeptIfItCouldNotBeUndeleted(t *testing.T) {
+	withPair(t, func(s standby) {
+		_, err := s.Admin.AlterBrokerConfigs(s.T.Context(), []kadm.AlterConfig{{Name: "log.discarded.retention.ms", Value: new("0")}})
+		s.Must(err)
+		takePoint(s.source, "before")
+		write(s.source, orders, "late")
+		s.awaitValues(orders, allValues+" late")
+		restoreFromBackup(s.source, restore.Options{Topics: []string{orders}, Replace: true, Point: "before"})
+		pass(time.Minute)
+		s.Must(s.ExpectValues(orders, allValues+" late"))
+		_, err = mirror.Follow(s.T.Context(), s.Client, linkTo(s.source, east), mirror.PromoteOptions{}, false)
+		s.Must(err)
+		s.awaitValues(orders, allValues)
+	})
+}
+
+func TestDiscardedRecordsAreSentAfterRetentionHasDeletedTheirEpoch(t *testing.T) {
+	withPair(t, func(s standby) {
+		s.bulkFallsBehind()
+		_, err := mirror.ForcePromotion(s.T.Context(), s.Client, east, mirror.ForceOptions{Exact: true})
+		s.Must(err)
+		write(s.Trio, orders, "new")
+		ends, err := s.Admin.ListEndOffsets(s.T.Context(), orders)
+		s.Must(err)
+		_, err = s.Admin.DeleteRecords(s.T.Context(), ends.Offsets())
+		s.Must(err)
+		s.sendDiscarded(s.Trio)
+		s.Must(s.ExpectValues(orders, "late"))
 	})
 }
 

@@ -127,9 +127,14 @@ func endOfEpoch(ctx context.Context, client *kgo.Client, of topics.DiscardedItem
 	request := kadm.OffsetForLeaderEpochRequest{}
 	request.Add(of.Topic, of.Partition, epoch)
 	return admin.RetryQuery(ctx, client, func() (int64, error) {
-		ends, err := kadm.NewClient(client).OffsetForLeaderEpoch(ctx, request)
-		end := ends[of.Topic][of.Partition]
-		return end.EndOffset, cmp.Or(err, end.Err)
+		ends, endErr := kadm.NewClient(client).OffsetForLeaderEpoch(ctx, request)
+		starts, startErr := kadm.NewClient(client).ListStartOffsets(ctx, of.Topic)
+		end, start := ends[of.Topic][of.Partition], starts[of.Topic][of.Partition]
+		// Once retention has deleted an epoch, the leader responds with its log start offset, wherever the epoch had ended.
+		if end.EndOffset <= start.Offset {
+			end.EndOffset = 0
+		}
+		return end.EndOffset, cmp.Or(endErr, startErr, end.Err, start.Err)
 	})
 }
 

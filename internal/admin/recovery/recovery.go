@@ -62,6 +62,8 @@ type Way struct {
 	Command string `json:"command"`
 	// AtStandby is set if Command must be sent to Places.Standby.
 	AtStandby bool `json:"atStandby,omitempty"`
+	// ReadsStandby or ReadsCluster is set if Command also needs a login at that place, to read records there.
+	ReadsStandby, ReadsCluster bool `json:"-"`
 
 	// until ranks the ways. It is the time up to which a way keeps the records in Unix ms, or one of the constants below.
 	until int64

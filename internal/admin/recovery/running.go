@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 const (
@@ -183,21 +184,34 @@ func (f *finder) restoreDeleted(ctx context.Context, t tier.TopicDefinition, isN
 	return []Way{way}
 }
 
-// findDiscarded finds the committed records that a truncation has removed.
+// findDiscarded finds the committed records that a truncation has removed. After a failover, the old primary has most of them.
 func (f *finder) findDiscarded(ctx context.Context) {
-	discarded, err := topics.ListDiscarded(ctx, f.Cluster)
-	f.note(append(discarded.Missing, err)...)
-	causes := map[string]string{}
-	for _, d := range discarded.Items {
-		if !d.Requested && !d.Lost && !d.Remote && f.selects(d.Topic) {
-			causes[d.Topic] = d.Cause
+	for _, keeper := range []*kgo.Client{f.Cluster, f.Standby} {
+		if keeper == nil {
+			continue
 		}
-	}
-	for _, topic := range slices.Sorted(maps.Keys(causes)) {
-		f.add(fmt.Sprintf("committed records were removed from topic %s (%s)", topic, causes[topic]), []Way{{
-			Source: Disks, Action: "send the copies that the brokers keep for a while to the topic again", Loses: "their offsets",
-			Command: "stele redrive " + topic + " --discarded --dry-run", until: losesNothing,
-		}})
+		discarded, err := topics.ListDiscarded(ctx, keeper)
+		f.note(append(discarded.Missing, err)...)
+		causes := map[string]string{}
+		for _, d := range discarded.Items {
+			if !d.Requested && !d.Lost && !d.Remote && f.selects(d.Topic) {
+				causes[d.Topic] = d.Cause
+			}
+		}
+		for _, topic := range slices.Sorted(maps.Keys(causes)) {
+			way := Way{
+				Source: Disks, Action: "send the copies that the brokers keep for a while to the topic again", Loses: "their offsets",
+				Command: "stele redrive " + topic + " --discarded --dry-run", until: losesNothing,
+			}
+			if keeper == f.Standby {
+				way.Source, way.ReadsStandby = Standby, true
+			}
+			// Only the primary accepts writes, so the two clusters swap their roles if the other one has promoted the topic.
+			if slices.ContainsFunc(f.standby.Topics, func(t mirror.MirroredTopic) bool { return t.Topic == topic && t.Promotion != nil }) {
+				way.AtStandby, way.ReadsStandby, way.ReadsCluster = true, false, keeper == f.Cluster
+			}
+			f.add(fmt.Sprintf("committed records were removed from topic %s (%s)", topic, causes[topic]), []Way{way})
+		}
 	}
 }
 

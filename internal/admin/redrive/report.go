@@ -37,6 +37,8 @@ type Report struct {
 	Differing int `json:"differingFromOriginal"`
 	// Unverified counts those that were read from the original offset, with neither a copy nor a topic ID to check.
 	Unverified int `json:"unverified"`
+	// OfTransactions counts the discarded records that were written in transactions.
+	OfTransactions int `json:"ofTransactions,omitempty"`
 	// Repeated counts those that name the same original as a dead letter that is sent before them, in any run.
 	// MaybeRepeated counts those for which that is unknown, because there are too many originals to remember.
 	Repeated      int `json:"repeated"`
@@ -90,6 +92,8 @@ func (r *Report) countCaveat(c caveat) {
 		r.Differing++
 	case originalUnverified:
 		r.Unverified++
+	case partOfTransaction:
+		r.OfTransactions++
 	}
 }
 
@@ -144,6 +148,8 @@ func (r Report) Notes() (notes []string) {
 		"The original of %s is gone. The dead letter's copy is sent, which may lack the original headers.")
 	note(r.Differing, "For %s, the original offset has another key or value: the dead letter was edited, or the topic "+
 		"was created again. The dead letter's copy is sent, which may lack the original headers.")
+	note(r.OfTransactions, "Transactions wrote %s, which are sent without a transaction. A transaction that was open at the "+
+		"restore point is incomplete: its earlier records were aborted, and are not sent. Check the first records of each partition.")
 	note(r.Unverified, "The original of %s cannot be verified: the dead letter has neither a copy nor a topic ID. "+
 		"If the topic was deleted and created again since, an unrelated record at the same offset is sent.")
 	note(r.Repeated, "This includes %s with the same original as another dead letter of this or an earlier redrive, "+

@@ -145,13 +145,14 @@ type target struct {
 
 func (t *target) isCompacted() bool { return strings.Contains(t.cleanupPolicy, "compact") }
 
-// caveat is the reason why the content for a share group's dead letter may not be exactly the original record.
+// caveat is the reason why what is sent may not be exactly what the original producer wrote.
 type caveat int
 
 const (
 	originalGone       caveat = iota + 1 // see Report.WithoutHeaders
 	copyDiffers                          // see Report.Differing
 	originalUnverified                   // see Report.Unverified
+	partOfTransaction                    // see Report.OfTransactions
 )
 
 // delivery is a record to write, and where.
@@ -257,6 +258,9 @@ func (r *router) route(ctx context.Context, letter *records.ScannedRecord, to st
 		return nil, err
 	}
 	d := &delivery{content: letter, target: t, partition: from.partition, originalOffset: from.offset}
+	if r.isDiscarded && letter.Transaction == records.TransactionCommitted {
+		d.caveat = partOfTransaction
+	}
 	if from.isSkipCopy {
 		original := *letter
 		original.Headers = from.ownHeaders

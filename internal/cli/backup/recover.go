@@ -150,10 +150,17 @@ func (c *recoverCommand) findBucket(cmd *cobra.Command, places *recovery.Places,
 func (c *recoverCommand) show(cmd *cobra.Command, report recovery.Report) error {
 	for _, loss := range report.Losses {
 		for i, way := range loss.Ways {
+			line := way.Command
+			if way.ReadsStandby {
+				line += " --source-command-config " + humanize.ShellQuote(c.standbyFile)
+			}
+			if way.ReadsCluster {
+				line += " --source-command-config " + humanize.ShellQuote(cmp.Or(c.CommandConfig, "ADMIN_FILE_OF_THIS_CLUSTER"))
+			}
 			if way.AtStandby {
-				loss.Ways[i].Command += " --command-config " + humanize.ShellQuote(c.standbyFile)
+				loss.Ways[i].Command = line + " --command-config " + humanize.ShellQuote(c.standbyFile)
 			} else {
-				loss.Ways[i].Command = c.WithConnectionFlags(cmd, way.Command)
+				loss.Ways[i].Command = c.WithConnectionFlags(cmd, line)
 			}
 		}
 	}

@@ -67,7 +67,7 @@ kept for the grace period of stele discarded.`,
 				if err != nil {
 					return err
 				}
-				return f.logIn(ctx, e, &spec)
+				return f.logIn(ctx, e, &spec, missing != nil)
 			})
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -136,9 +136,14 @@ func linkSpec(
 
 // logIn gives spec a new login at its source, if the flags name the source's administrator. Call it after linkSpec. The earlier
 // password stops working, so a preview must not call it for a link that exists.
-func (f *linkFlags) logIn(ctx context.Context, e *command.Env, spec *mirror.MirrorSpec) error {
+func (f *linkFlags) logIn(ctx context.Context, e *command.Env, spec *mirror.MirrorSpec, isNewLink bool) error {
 	if f.sourceAdmin == "" {
 		return nil
+	}
+	if isNewLink {
+		if err := checkLoginIsFree(ctx, e, f.sourceAdmin); err != nil {
+			return err
+		}
 	}
 	return logInToSource(ctx, e, f.sourceAdmin, spec)
 }
@@ -231,7 +236,7 @@ func createLink(
 	if other := cmp.Or(existing.Name, mirrors.StandbyLink()); other != "" && !isRepeated {
 		return none, fmt.Errorf("this cluster has the link %s already; change it with `stele mirror update`", other)
 	}
-	if err := f.logIn(ctx, e, &spec); err != nil {
+	if err := f.logIn(ctx, e, &spec, !isRepeated); err != nil {
 		return none, err
 	}
 	if isRepeated {
@@ -278,7 +283,7 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 				if confirm.Previewing {
 					return previewLinkUpdate(e, confirm, link, spec.RetentionMs)
 				}
-				if err := f.logIn(ctx, e, &spec); err != nil {
+				if err := f.logIn(ctx, e, &spec, false); err != nil {
 					return err
 				}
 				if err := mirror.Update(ctx, client, spec); err != nil {

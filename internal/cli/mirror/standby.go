@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/config"
@@ -26,6 +27,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/dialcheck"
+	"github.com/stelelog/stele/internal/telemetry/activity"
 )
 
 // otherSitesAdmin returns the administrator's file of the other site, if --command-config is in a directory of a pair from
@@ -83,6 +85,22 @@ func newLinkLogin(ctx context.Context, e *command.Env, client *kgo.Client) (map[
 func logInToSource(ctx context.Context, e *command.Env, adminFile string, spec *mirror.MirrorSpec) error {
 	return asAdministrator(ctx, e, adminFile, func(ctx context.Context, source *command.Env, client *kgo.Client) (err error) {
 		spec.Properties, err = newLinkLogin(ctx, source, client)
+		return err
+	})
+}
+
+// checkLoginIsFree fails if a link is logged in at the cluster of adminFile. All links share one user, so the password of a new link
+// would lock that link out.
+func checkLoginIsFree(ctx context.Context, e *command.Env, adminFile string) error {
+	return asAdministrator(ctx, e, adminFile, func(ctx context.Context, _ *command.Env, client *kgo.Client) error {
+		seen, err := clients.DescribeActivity(ctx, client, activity.Query{Principal: "User:" + kafka.LinkUser})
+		for _, report := range seen.Brokers {
+			for _, connection := range report.Connections {
+				return fmt.Errorf("a link at %s reads that cluster already, and a new login would lock it out; check the link's name with "+
+					"`stele mirror status`, or give the new link a user of its own with --source-config; if that other link is gone, run "+
+					"`stele user delete %s` at the source", connection.Host, kafka.LinkUser)
+			}
+		}
 		return err
 	})
 }

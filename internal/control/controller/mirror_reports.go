@@ -90,7 +90,7 @@ func (o *mirrorOp) applySourceNews(link *metadata.MirrorLink, news extension.Mir
 func (o *mirrorOp) provideMirror(link *metadata.MirrorLink, news extension.MirrorSourceNews) *Error {
 	if namesake := o.img.MirrorNamed(link, news.Topic); namesake != nil && namesake.ID != news.ID && namesake.Failure.SourceIsGone() {
 		topic, _ := o.img.TopicByID(namesake.ID)
-		if err := o.deleteSuperseded(topic); err != nil {
+		if err := o.setAsideSuperseded(topic); err != nil {
 			return err
 		}
 	}
@@ -105,11 +105,21 @@ func (o *mirrorOp) provideMirror(link *metadata.MirrorLink, news extension.Mirro
 		return nil
 	case exists:
 		// The source has undeleted the topic under another name. The next report does the same here.
-		return o.deleteSuperseded(topic)
+		return o.setAsideSuperseded(topic)
 	case isDeleted && !deleted.Purged:
 		return o.undelete(extension.Undelete{Name: deleted.Name, ID: news.ID, As: news.Topic})
 	}
 	return o.createMirror(link, news)
+}
+
+// setAsideSuperseded is deleteSuperseded for a mirror that no operator has given up. That mirror may have records which the source's
+// restore has lost, so it must not be deleted for good.
+func (o *mirrorOp) setAsideSuperseded(topic *metadata.Topic) *Error {
+	if !o.couldBeUndeleted(topic) {
+		return errorf(ErrPolicyViolation, "the source has replaced or renamed topic %s, and this cluster would keep no deleted copy of its "+
+			"mirror; if you do not need the mirror's records, run `stele mirror follow %s`", topic.Name, o.img.MirroredTopic(topic.ID).Link)
+	}
+	return o.deleteSuperseded(topic)
 }
 
 // deleteSuperseded deletes a mirror whose source no longer has that topic under that name. It can be undeleted for a while.

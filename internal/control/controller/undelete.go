@@ -35,14 +35,19 @@ func (o *op) checkDeletable(topic *metadata.Topic) *Error {
 	return nil
 }
 
-// deletionRecord returns the record that deletes a topic, and lets it be undeleted if that is possible.
-func (o *op) deletionRecord(topic *metadata.Topic) *metadata.RemoveTopicRecord {
+// couldBeUndeleted reports whether a topic could be undeleted, if it were deleted now.
+func (o *op) couldBeUndeleted(topic *metadata.Topic) bool {
 	// The brokers create their own topics again at once, and their coordinators could not go back to the old state.
 	isInternal := kafka.OwnedByCluster(topic.Name)
 	// An undelete is one batch, and a deleted topic is one record of a snapshot.
 	tooLarge := topic.NumPartitions() > MaxRecordsPerRequest
 	// Without the ELR, a partition cannot have an empty ISR, and so cannot wait for its replicas' reports.
-	if isInternal || tooLarge || !o.img.ELREnabled() || o.grace().ms == 0 {
+	return !isInternal && !tooLarge && o.img.ELREnabled() && o.grace().ms != 0
+}
+
+// deletionRecord returns the record that deletes a topic, and lets it be undeleted if that is possible.
+func (o *op) deletionRecord(topic *metadata.Topic) *metadata.RemoveTopicRecord {
+	if !o.couldBeUndeleted(topic) {
 		return &metadata.RemoveTopicRecord{TopicID: topic.ID}
 	}
 	deletion := metadata.Deletion{Time: o.c.opt.Clocks.Stamp(o.now).UnixMilli(), Offset: o.next + int64(len(o.recs)), By: o.owner}

@@ -154,7 +154,7 @@ func (a *brokerAPI) addDamageAndDiscarded(r *network.Request, status *extension.
 	status.MoreDiscarded = len(all) - len(status.Discarded)
 }
 
-// readDiscarded serves call.ReadDiscarded. It requires ALTER on the cluster, because the records may be those of an earlier
+// readDiscarded serves call.ReadDiscarded. The call also requires ALTER on the cluster, because the records may be those of an earlier
 // topic of the same name.
 func (a *brokerAPI) readDiscarded(r *network.Request, read extension.DiscardedRead) ([]byte, error) {
 	if !authorizeTopic(r, security.Read, read.Topic) {

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"crypto/rand"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -110,7 +111,10 @@ func recordPasswordChange(r *network.Request, change extension.PasswordChange, _
 // user, a client already sees their tokens, which are passwords too (KIP-373).
 func (a *ControllerAPI) describeAccess(r *network.Request, _ call.None) (extension.Access, error) {
 	everyUser := security.Resource{Type: security.User, Name: metadata.ACLWildcard}
-	if !r.Permits(security.DescribeTokens, everyUser) && !authorizeCluster(r, security.Alter) {
+	// With allow.everyone.if.no.acl.found, a cluster that has no ACL on users would give the hashes to every client.
+	stranger := security.Principal{Type: r.Principal.Type, Name: rand.Text()}
+	isGranted := r.Permits(security.DescribeTokens, everyUser) && !r.PermitsOther(stranger, r.ClientAddr, security.DescribeTokens, everyUser)
+	if !isGranted && !authorizeCluster(r, security.Alter) {
 		return extension.Access{}, kerr.ClusterAuthorizationFailed
 	}
 	// A controller that was deposed unnoticed would bring a revoked password back to the standby.

@@ -22,6 +22,8 @@ const (
 	// prepareTimeout includes connecting. A broker that exceeds it is left out before any other broker holds.
 	prepareTimeout = 2 * time.Second
 	stepTimeout    = 10 * time.Second
+	// maxLinkPointAge keeps a very short backup interval from rejecting the point of a healthy link.
+	maxLinkPointAge = time.Minute
 )
 
 // attempt is one try of the taker to take a point. Its methods are called in the order capture, upload and finish.
@@ -164,6 +166,9 @@ func (a *attempt) readLinkPoints(img *metadata.Image) (mirrored []extension.Sour
 				continue
 			}
 			atPoint := img.TopicAtPoint(state, stored)
+			if atPoint.Lacking == "" {
+				atPoint.Time = max(atPoint.Time, stored.Time)
+			}
 			a.mirrors[topic.ID] = atPoint
 			if atPoint.Lacking == "" {
 				used.Topics = append(used.Topics, extension.PointTopic{Topic: topic.Name, ID: topic.ID, Committing: atPoint.Committing})
@@ -192,6 +197,9 @@ func (a *attempt) atLinkPoint(id kafka.TopicIDPartition, held extension.PointPar
 		return captured, "the link has just completed a later restore point"
 	case atPoint.End < min(reliedTo, captured.End):
 		return captured, "it was compacted with records from after the link's restore point"
+	case atPoint.End < captured.End && a.o.Now().Sub(time.UnixMilli(topic.Time)) > max(a.interval(), maxLinkPointAge):
+		// The backup would otherwise claim the present time, and a restore would drop the records since the link's point.
+		return captured, "the restore point of its link is older than the backup interval"
 	case atPoint.End <= captured.Start:
 		return tier.Position{Start: atPoint.End, End: atPoint.End, LastEpoch: -1}, ""
 	}

@@ -136,7 +136,7 @@ func (at *instant) point() (point extension.SourcePoint, _ error) {
 	}
 	slices.SortFunc(point.Topics, func(a, b extension.PointTopic) int { return a.ID.Compare(b.ID) })
 	if !coordinators.HasUndeclaredIDs {
-		setTies(&point, at.after.Applications())
+		setTies(&point, at.after)
 	}
 	return point, nil
 }

@@ -3,7 +3,9 @@ package restorepoint
 import (
 	"slices"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -23,7 +25,8 @@ const unknownWriters = ""
 
 // setTies sets extension.PointTopic.Ties. If billing reads orders, shop writes orders, and loader writes bulk, then orders gets
 // "billing" and bulk gets "loader".
-func setTies(point *extension.SourcePoint, declared extension.Applications) {
+func setTies(point *extension.SourcePoint, image *metadata.Image) {
+	declared := image.Applications()
 	users := map[kafka.UUID][]string{} // the applications of each topic
 	for _, group := range point.Groups {
 		owner := declared.OfGroup(group.Group)
@@ -32,6 +35,12 @@ func setTies(point *extension.SourcePoint, declared extension.Applications) {
 		}
 		for _, offset := range group.Offsets {
 			users[offset.TopicID] = append(users[offset.TopicID], owner.Name)
+		}
+		// The brokers write a share group's dead letters, and then move the group past the original records.
+		ofGroup := metadata.ConfigResource{Type: metadata.ResourceGroup, Name: group.Group}
+		name, _ := image.ConfigValue(ofGroup, config.PerGroupErrorsDeadletterqueueTopicName.Name())
+		if deadLetters, exists := image.Topic(name); exists {
+			users[deadLetters.ID] = append(users[deadLetters.ID], owner.Name)
 		}
 	}
 	// tiedTo leads from an application, step by step, to the first by name of all applications that it is tied to.

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/wire"
 
 	adminbrokers "github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/protocol/call"
 )
 
 // These tests are named in the threat model of docs/security.md.
@@ -48,6 +49,15 @@ func TestATokenActsAsItsOwnerButCannotManageTokens(t *testing.T) {
 func (c tenants) topicID(name string) [16]byte {
 	topic, _ := c.node.Image().Topic(name)
 	return topic.ID
+}
+
+func TestTheHashesOfPasswordsAreNotOpenForLackOfAnACL(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t, "allow.everyone.if.no.acl.found=true")
+	c.allow("admin", grant{op: kmsg.ACLOperationAll, kind: kmsg.ACLResourceTypeCluster}, "kafka-cluster")
+	c.expect("alice", "", call.Access.Request(call.None{}), kerr.ClusterAuthorizationFailed)
+	c.allow("alice", grant{op: kmsg.ACLOperationDescribeTokens, kind: kmsg.ACLResourceTypeUser}, "*")
+	c.expect("alice", "", call.Access.Request(call.None{}), nil)
 }
 
 func TestEveryoneGetsTheTokensOfOthersUntilACLsCoverThem(t *testing.T) {
