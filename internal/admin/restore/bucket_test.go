@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"testing"
@@ -20,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
+	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/virtual"
@@ -124,6 +126,25 @@ func TestATestClusterCannotTakeTheBucketOfARunningCluster(t *testing.T) {
 			})
 		})
 	}
+}
+
+// withoutHeartbeats is the store of an owner of release 0.1.0.
+type withoutHeartbeats struct{ tier.Store }
+
+func (s withoutHeartbeats) Get(ctx context.Context, key string) ([]byte, tier.Version, error) {
+	if strings.HasSuffix(key, "/heartbeat") {
+		return nil, tier.Absent, tier.ErrNotFound
+	}
+	return s.Store.Get(ctx, key)
+}
+
+func TestTheRestorePointsOfAnOwnerWithoutHeartbeatsShowThatItRuns(t *testing.T) {
+	withBackedUpOrders(t, func(t *testing.T, production *virtual.Trio) {
+		test, bucket := production.TestCluster(1, backupSettings...), bucketOf(production)
+		bucket.Store = withoutHeartbeats{bucket.Store}
+		_, err := restore.Plan(t.Context(), test.Client, bucket, restore.Options{Progress: func(string, int, int) {}})
+		expectError(t, err, "still running", "took restore point")
+	}, "remote.log.backup.interval.ms=30000")
 }
 
 func TestARestoreWaitsOnlyBrieflyForALostCluster(t *testing.T) {
@@ -284,6 +305,32 @@ func TestACorruptRecordThatOnlyTheHistoryHasIsAFindingUntilItIsGivenUp(t *testin
 		_, err = bucketOf(c).Repair(t.Context(), partition, tier.RepairOptions{Data: true, Progress: func(int64) {}})
 		c.Must(err)
 		expectFinding(false)
+	}, checksEveryMinute)
+}
+
+// archivingStore has moved the records to a storage class from which they cannot be read.
+type archivingStore struct{ tier.Store }
+
+func (archivingStore) GetRange(context.Context, string, int64, int64) (io.ReadCloser, error) {
+	return nil, errors.New("InvalidObjectState")
+}
+
+func TestACheckThatCannotReadTheBackupIsAFinding(t *testing.T) {
+	withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
+		customize := c.Customize
+		c.Customize = func(id int, n *virtual.Node, options *node.Options) error {
+			err := customize(id, n, options)
+			options.Store = archivingStore{options.Store}
+			return err
+		}
+		for _, id := range c.IDs {
+			c.Kill(id)
+		}
+		c.Heal()
+		<-time.After(90 * time.Second)
+		if said := findings(c); !strings.Contains(said, "check the contents of the store") || !strings.Contains(said, "InvalidObjectState") {
+			t.Errorf("want a finding with the failure of the check, got:\n%s", said)
+		}
 	}, checksEveryMinute)
 }
 

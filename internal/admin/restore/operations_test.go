@@ -1,10 +1,10 @@
 package restore_test
 
 import (
-	"testing/synctest"
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 

@@ -188,7 +188,13 @@ func (c *checker) checkPartition(ctx context.Context, p claimedPartition) error 
 }
 
 // checkHistory reads an object that only saved manifests refer to, and notes its damage.
-func (c *checker) checkHistory(ctx context.Context, p *Partition, name string, listed listing) error {
+func (c *checker) checkHistory(ctx context.Context, p *Partition, name string, listed listing) (err error) {
+	if _, exists := listed[name]; !exists {
+		// A listing is no snapshot. It can have a saved manifest, and lack an object that was uploaded just before.
+		if listed, err = c.m.bucket.list(ctx, p.id); err != nil {
+			return err
+		}
+	}
 	damage, err := c.m.bucket.historyDamage(ctx, p.id, name, listed, offsetRange{0, math.MaxInt64})
 	key := c.m.bucket.Key(p.id, name)
 	if _, isKnown := c.Damaged[key]; damage == nil || isKnown || len(c.Damaged) >= maxDamage {
