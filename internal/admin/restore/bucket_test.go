@@ -309,9 +309,15 @@ func TestACorruptRecordThatOnlyTheHistoryHasIsAFindingUntilItIsGivenUp(t *testin
 }
 
 // archivingStore has moved the records to a storage class from which they cannot be read.
-type archivingStore struct{ tier.Store }
+type archivingStore struct {
+	tier.Store
+	from time.Time
+}
 
-func (archivingStore) GetRange(context.Context, string, int64, int64) (io.ReadCloser, error) {
+func (s archivingStore) GetRange(ctx context.Context, key string, position, length int64) (io.ReadCloser, error) {
+	if time.Now().Before(s.from) {
+		return s.Store.GetRange(ctx, key, position, length)
+	}
 	return nil, errors.New("InvalidObjectState")
 }
 
@@ -320,7 +326,7 @@ func TestACheckThatCannotReadTheBackupIsAFinding(t *testing.T) {
 		customize := c.Customize
 		c.Customize = func(id int, n *virtual.Node, options *node.Options) error {
 			err := customize(id, n, options)
-			options.Store = archivingStore{options.Store}
+			options.Store = archivingStore{options.Store, time.Now().Add(50 * time.Second)} // after the claims of the new leaders
 			return err
 		}
 		for _, id := range c.IDs {

@@ -165,6 +165,11 @@ var actions = map[string]func(step) (string, error){
 		s.must(err)
 		return printed(s.operator().problemsOf(ctx, testPartition, m, listed, holes))
 	},
+	// Each check is that of a new process, which reaches its limit after so many objects.
+	"check-contents": func(s step) (string, error) {
+		c := &checker{m: s.manager, objects: maxCheckedObjects - s.option("objects", maxCheckedObjects)}
+		return "", c.step(s.t.Context(), true)
+	},
 	"keep-local": func(s step) (string, error) {
 		return "", s.operator().KeepLocal(s.t.Context(), testPartition, s.option("incarnation", 0))
 	},
