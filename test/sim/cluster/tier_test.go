@@ -237,7 +237,10 @@ func (c storeClient) Put(ctx context.Context, key string, body tier.Body) error 
 	}
 	body.ReaderAt = bytes.NewReader(data)
 	return c.request(ctx, true, func() error {
-		if _, _, err := c.bucket.Store.Get(context.Background(), key); err == nil && filepath.Base(key) != historyIndex {
+		// No record depends on these documents, so any version of them may win.
+		isReplaceable := filepath.Base(key) == historyIndex || strings.HasSuffix(key, "/cluster/heartbeat") ||
+			strings.Contains(key, "/cluster/checks/")
+		if _, _, err := c.bucket.Store.Get(context.Background(), key); err == nil && !isReplaceable {
 			c.w.failLocked(fmt.Errorf("node %d overwrites %s", c.l.h.id, key))
 		}
 		return c.bucket.Store.Put(context.Background(), key, body)
