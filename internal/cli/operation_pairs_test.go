@@ -132,17 +132,9 @@ func (b *business) check() {
 	}
 }
 
-func (b *business) awaitStandbyStatus(text string) {
-	b.t.Helper()
-	harness.Eventually(b.t, time.Minute, 200*time.Millisecond, func() error {
-		r := b.standby.run("mirror status " + b.primary.name)
-		return harness.Expect(strings.Contains(r.out, text), "the standby's status is %+v, want %q", r, text)
-	})
-}
-
 func (b *business) undelete() {
 	b.primary.expect(0, "topic delete orders --yes")
-	b.awaitStandbyStatus("kept")
+	b.standby.awaitText("mirror status "+b.primary.name, "kept")
 	b.primary.expect(0, "topic undelete orders")
 }
 
@@ -166,7 +158,8 @@ func (b *business) restore() {
 	b.primary.expect(0, "backup restore --all --yes --until "+point)
 	b.primary.expect(0, "cluster resume-retention --yes")
 	b.books = before
-	b.awaitStandbyStatus("stopped mirroring 2 topics")
+	b.standby.awaitText("mirror status "+b.primary.name, "stopped mirroring 2 topics")
+	b.primary.awaitText("recover", "the standby has records that the primary has lost")
 	b.standby.expect(0, "mirror follow "+b.primary.name+" --yes")
 	b.awaitBooks(b.standby)
 	b.purgeDiscarded(b.standby)

@@ -94,6 +94,14 @@ func (s *site) await(line string, status int) {
 	})
 }
 
+func (s *site) awaitText(line, text string) {
+	s.t.Helper()
+	harness.Eventually(s.t, time.Minute, 200*time.Millisecond, func() error {
+		r := s.run(line)
+		return harness.Expect(strings.Contains(r.out, text), "stele %s has given %+v, want %q", line, r, text)
+	})
+}
+
 func (s *site) rotate(flags ...string) result {
 	s.t.Helper()
 	r := runBare("", append([]string{"init", "rotate", "--yes", "--dir", s.dir}, flags...)...)
@@ -243,6 +251,46 @@ func TestAStandbyFollowsRevocationsAndRejectsChangesThatItsLinkWouldUndo(t *test
 	}
 	p.west.expect(0, "mirror pause east")
 	p.west.expect(0, "user delete shop --yes")
+}
+
+func TestARevocationThatAFailoverHasMissedIsReportedAndNotUndone(t *testing.T) {
+	p := startPair(t)
+	p.link()
+	leaked := p.handOut("shop")
+	rotate := "user rotate shop --leaked --yes --file " + filepath.Join(p.east.dir, provision.ClusterFile)
+	p.west.expect(1, rotate, "this cluster is a standby")
+	p.east.expect(0, p.apply()+" --check")
+	p.west.expect(0, "mirror pause east")
+	p.east.expect(0, rotate)
+	p.west.expect(0, "mirror promote east --force --keep-all --yes")
+	p.east.expect(0, "mirror follow west --standby --yes")
+	p.east.awaitText("mirror status west", "accepts a password of shop that this cluster has revoked")
+	p.awaitLogin(leaked, p.east, false)
+	p.west.expect(0, rotate)
+	p.awaitLogin(leaked, p.west, false)
+	p.awaitLogin(p.handOut("shop"), p.east, true)
+}
+
+func TestAPrimaryThatWasRebuiltEmptyFollowsAndTakesOverAgain(t *testing.T) {
+	p := startPairOf(t, pairFile, true)
+	p.link()
+	p.east.expect(0, "backup create before")
+	p.east.node.Stop()
+	must(t, os.RemoveAll(filepath.Join(p.east.dir, "node-1", "data")))
+	p.west.expect(0, "mirror promote east --force --keep-all --yes")
+	p.east.start()
+	if r := p.east.run("recover"); !strings.Contains(r.out, "mirror follow") || strings.Contains(r.out, "restore --all") {
+		t.Errorf("recover has given %+v, want it to advise following the new primary, and no restore", r)
+	}
+	p.east.expect(0, "mirror follow west --standby --yes")
+	p.east.awaitText("mirror status west", "has caught up")
+	p.east.expect(0, "backup resolve --keep local --yes")
+	p.east.await("mirror switchover west --dry-run", 0)
+	p.east.expect(0, "mirror switchover west --yes")
+	p.east.expect(0, "mirror switchover west --reverse-name mistyped --yes", "with the link east")
+	p.east.expect(0, "topic create later")
+	p.west.await("topic describe later", 0)
+	p.west.expect(1, "redrive orders --to later --yes", "read-only mirror")
 }
 
 func TestTheLinkSurvivesTheReplacementOfAllSecretsOfBothSites(t *testing.T) {

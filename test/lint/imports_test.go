@@ -145,7 +145,7 @@ var layers = []layer{
 	{"admin/apply", "admin access applications mirror topics desired call metadata security acl", 0},
 	{"admin/payload", "", 0},
 	{"admin/search", "admin records payload record", 0},
-	{"admin/redrive", "chans admin records topics search record", 0},
+	{"admin/redrive", "chans admin mirror records topics search record", 0},
 	{"admin/reassign", "chans admin brokers topics metadata", 0},
 	{"admin/skip", "chans admin groups records topics record", 0},
 	{"admin/restore", "chans admin access applications backup brokers groups topics transactions skip call record metadata tier security acl group txn share", 0},

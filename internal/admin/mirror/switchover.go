@@ -142,6 +142,15 @@ func (s *switchover) prepare(ctx context.Context) error {
 	if err := s.defineReverseLink(ctx); err != nil {
 		return err
 	}
+	err = s.checkReverseLink(ctx)
+	// This cluster lacks the user of an existing reverse link if it was rebuilt with empty disks.
+	if mayLackLogin := s.link.Standby && s.reverse.Properties == nil && len(s.pending) > 0; err == nil || !mayLackLogin || s.newLogin == nil {
+		return err
+	}
+	s.reverse.Properties, err = s.newLogin()
+	if err != nil {
+		return err
+	}
 	return s.checkReverseLink(ctx)
 }
 
@@ -158,9 +167,13 @@ func (p *promotion) followersIn(source Mirrors) map[kafka.UUID]MirroredTopic {
 
 // defineReverseLink completes s.reverse.
 func (s *switchover) defineReverseLink(ctx context.Context) error {
+	// A cluster has only one standby link, and the login of a second would lock the first out.
+	_, isUnknown := s.source.before.Link(s.reverse.Name)
+	takesExisting := s.reverse.Name == "" || (s.link.Standby && isUnknown != nil)
 	for _, link := range s.source.before.Links {
-		if s.reverse.Name == "" && link.SourceClusterID == s.mirrors.clusterID {
+		if takesExisting && link.SourceClusterID == s.mirrors.clusterID {
 			s.reverse.Name = link.Name
+			break
 		}
 	}
 	s.reverse.Name = cmp.Or(s.reverse.Name, s.name+"-reverse")

@@ -31,7 +31,12 @@ func (f *finder) selects(topic string) bool { return f.topic == "" || f.topic ==
 
 func (f *finder) findInRunningCluster(ctx context.Context) {
 	status, err := backup.DescribeTier(ctx, f.Cluster)
-	f.note(err)
+	own, mirrorErr := mirror.Describe(ctx, f.Cluster, extension.MirrorQuery{})
+	f.note(err, mirrorErr)
+	// A restore would then create a second primary.
+	if f.findCompletedFailover(ctx, own) {
+		return
+	}
 	if status.ApplicationsWait != "" {
 		f.add("applications wait, because "+status.ApplicationsWait, append(f.failovers(), f.restoreAll("restore the cluster")...))
 		return
@@ -44,10 +49,18 @@ func (f *finder) findInRunningCluster(ctx context.Context) {
 	onDisks, err := topics.ListDeleted(ctx, f.Cluster, f.topic)
 	f.note(append(onDisks.Missing, err)...)
 	if slices.ContainsFunc(status.Brokers, func(b backup.TierBroker) bool { return b.Fenced }) {
-		f.add("the bucket belongs to another cluster with this cluster's ID, or to this cluster before it lost its disks",
-			append(f.failovers(), f.restoreAll("if this cluster was emptied or rolled back, empty its disks, and restore it")...))
+		ways := append(f.failovers(), f.restoreAll("if this cluster was emptied or rolled back, empty its disks, and restore it")...)
+		if own.StandbyLink() != "" {
+			ways = []Way{{
+				Source: Disks, Action: "let this standby take the bucket over", Loses: "nothing that its primary has",
+				Command: "stele backup resolve --keep local",
+			}}
+		}
+		f.add("the bucket belongs to another cluster with this cluster's ID, or to this cluster before it lost its disks", ways)
 	}
-	f.findLostSources(ctx)
+	f.findLostSources(own)
+	f.findShortenedSources(own, false)
+	f.findShortenedSources(f.standby, true)
 	f.findLeaderless(existing)
 	f.findDeleted(ctx, existing, onDisks.Topics)
 	f.findDiscarded(ctx)
@@ -56,14 +69,63 @@ func (f *finder) findInRunningCluster(ctx context.Context) {
 	}
 }
 
+// findCompletedFailover reports whether the standby has been promoted, and this cluster does not follow it yet.
+func (f *finder) findCompletedFailover(ctx context.Context, own mirror.Mirrors) bool {
+	follows := func(link extension.MirrorLinkStatus) bool { return link.State != extension.MirrorPromoted }
+	if len(f.standby.Links) == 0 || slices.ContainsFunc(own.Links, follows) {
+		return false
+	}
+	cluster, err := admin.RequestCluster(ctx, admin.ViaBootstrap(f.Cluster))
+	if err != nil {
+		f.note(admin.WrapError("describe the cluster", err))
+		return false
+	}
+	hasTakenOver := func(link extension.MirrorLinkStatus) bool {
+		return link.SourceClusterID == cluster.ClusterID && !follows(link)
+	}
+	if !slices.ContainsFunc(f.standby.Links, hasTakenOver) {
+		return false
+	}
+	way := Way{
+		Source: Standby, Action: "make this cluster its standby", Command: "stele mirror follow primary --standby", ReadsStandby: true,
+		Loses: "what only this cluster has, which `stele redrive --discarded` can send again for a day",
+	}
+	if len(own.Links) == 1 {
+		way.Command = "stele mirror follow " + own.Links[0].Name
+	}
+	f.add("the standby has been promoted, and is the primary now", []Way{way})
+	return true
+}
+
 // findLostSources is for an operator who asks the standby, because the primary is gone.
-func (f *finder) findLostSources(ctx context.Context) {
-	own, err := mirror.Describe(ctx, f.Cluster, extension.MirrorQuery{})
-	f.note(err)
+func (f *finder) findLostSources(own mirror.Mirrors) {
 	for _, link := range own.Links {
-		if ways := promotions(own, link); len(ways) > 0 && link.Sync != nil && link.Sync.Error != "" {
+		hasLostSource := link.State != extension.MirrorPromoted && link.Sync != nil && link.Sync.Error != ""
+		if ways := promotions(own, link); len(ways) > 0 && hasLostSource {
 			f.add("this cluster is a standby, and cannot reach the source of its link "+link.Name, ways)
 		}
+	}
+}
+
+// findShortenedSources finds the mirrors that have records which their source has lost, as after a restore of the source.
+func (f *finder) findShortenedSources(mirrors mirror.Mirrors, atStandby bool) {
+	for _, link := range mirrors.Links {
+		var names []string
+		for _, t := range mirrors.Topics {
+			if t.Link == link.Name && t.Failure != nil && t.Failure.Cause == extension.MirrorSourceTruncated && f.selects(t.Topic) {
+				names = append(names, t.Topic)
+			}
+		}
+		if len(names) == 0 {
+			continue
+		}
+		f.add("the standby has records that the primary has lost, in "+humanize.FirstNames(names, ", ", namesShown), []Way{{
+			Source: Standby, Action: "let the standby follow the primary again, and then run `stele recover` to send those records again",
+			Loses: "their offsets", Command: "stele mirror follow " + link.Name, AtStandby: atStandby, until: losesLittle,
+		}, {
+			Source: Standby, Action: "fail over to the standby", Loses: "what the primary has got since its loss",
+			Command: "stele mirror promote " + link.Name + " --force --keep-all", AtStandby: atStandby, until: losesPart,
+		}})
 	}
 }
 

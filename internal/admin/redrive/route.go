@@ -18,9 +18,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -139,6 +141,8 @@ type target struct {
 	batchBytes int
 	// cleanupPolicy is empty if the topic's settings cannot be read.
 	cleanupPolicy string
+	// isReadOnly is set for a mirror.
+	isReadOnly bool
 	// ends caches high watermarks. They were listed after the job began, so they cover the originals of its records.
 	ends map[int32]int64
 }
@@ -194,6 +198,10 @@ func (r *router) target(ctx context.Context, name string) (*target, error) {
 		return nil, unsendable("topic %.249q does not exist; `stele topic create` creates it", name)
 	case t.Internal:
 		return nil, unsendable("%s is an internal topic", name)
+	case t.isReadOnly:
+		// A journal that was created in a standby would later keep the link from mirroring the primary's journal.
+		return nil, unsendable("topic %s is a read-only mirror; run the command at the primary, where --source-command-config can name "+
+			"this cluster for its discarded records", name)
 	case kafka.IsToolTopic(name):
 		// Otherwise, whoever can write a dead letter could have entries added to a journal.
 		return nil, unsendable("%s is the journal of a redrive", name)
@@ -204,6 +212,8 @@ func (r *router) target(ctx context.Context, name string) (*target, error) {
 // newTarget reads the settings of a topic.
 func (r *router) newTarget(ctx context.Context, state admin.TopicState) *target {
 	t := &target{TopicState: state, batchBytes: maxBatchBytes, ends: map[int32]int64{}}
+	mirrors, _ := mirror.Describe(ctx, r.retrier.Client, extension.MirrorQuery{Topics: []string{state.Name}}) // Apache Kafka has none
+	t.isReadOnly = slices.ContainsFunc(mirrors.Topics, func(m mirror.MirroredTopic) bool { return m.Topic == state.Name && m.Promotion == nil })
 	// A redrive works without DESCRIBE_CONFIGS. The report then says so, and batches that the topic rejects are split.
 	configs, _ := topics.DescribeConfigs(ctx, r.retrier.Client, topics.ConfigTarget{Topic: state.Name})
 	for _, c := range configs {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -17,9 +18,11 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/admin/desired"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/cli/properties"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // rotateCommand is the state of stele user rotate.
@@ -129,6 +132,10 @@ func (c *rotateCommand) rotateAll(ctx context.Context, client *kgo.Client, users
 	rotations, _, err := access.ListRotations(ctx, client)
 	if err != nil {
 		return err
+	}
+	// The controller would reject the change too, but only after the new password has replaced the old one in the files.
+	if mirrors, _ := mirror.Describe(ctx, client, extension.MirrorQuery{}); mirrors.StandbyLink() != "" {
+		return errors.New("nothing was changed, because this cluster is a standby, and gets its passwords from its primary; run the command there")
 	}
 	var names []string
 	for _, user := range users {

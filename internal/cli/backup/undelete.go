@@ -145,5 +145,8 @@ func (x *Erasure) Run(ctx context.Context, e *command.Env, client *kgo.Client) e
 		e.PrintLine("The deleted topic %s with the id %s is erased from the backup. The restore points that had it are now incomplete.",
 			d.Name, d.ID.String())
 	}
+	if len(x.Topics) > 0 {
+		e.PrintLine("A standby keeps its own copy and its own backup. If you have a standby, delete and erase the topic there too.")
+	}
 	return nil
 }

@@ -137,7 +137,7 @@ func showFollowed(e *command.Env, link string, f mirror.Followed) error {
 			lines = append(lines, partitionName(r.Topic, r.Partition)+": "+humanize.Offsets(r.From, r.To-1))
 		}
 	}
-	printHeadedList(e, "The other cluster lacks these records, so they are removed here:", lines)
+	printHeadedList(e, "The other cluster lacks the records at these offsets, so they are removed here. A gap among the offsets has no records:", lines)
 	if len(f.Reversed)+len(f.Failed) > 0 {
 		// The end offsets do not show the records that were written here after this cluster had lost mirrored ones.
 		e.PrintLine("Once the topics follow, `stele discarded list` names all records that were removed here.")

@@ -86,6 +86,11 @@ func (o *mirrorOp) copyCredentials(link *metadata.MirrorLink, wanted, present []
 		if o.batchIsFull() || (exists && reflect.DeepEqual(current.Stored(), next.Stored())) {
 			continue
 		}
+		if o.hasRevoked(next) {
+			o.reject("access", "", errorf(ErrPolicyViolation, "the source accepts a password of %s that this cluster has revoked, as after "+
+				"a failover that has missed the revocation; at the source, run `stele user rotate %[1]s --leaked`, or delete the user", c.User))
+			continue
+		}
 		if err := o.checkStoredCredential(next); err != nil {
 			o.reject("access", "", err)
 			continue
@@ -96,6 +101,13 @@ func (o *mirrorOp) copyCredentials(link *metadata.MirrorLink, wanted, present []
 			o.note(events.CredentialSet, extension.MirrorNote{Link: link.Name, User: c.User, Detail: copiedFromSource})
 		}
 	}
+}
+
+// hasRevoked reports whether a credential has a password that this cluster remembers as revoked. A password that was set again on
+// purpose has another salt, and so another key.
+func (o *mirrorOp) hasRevoked(credential *metadata.UserScramCredentialRecord) bool {
+	known := o.img.ClusterState().Revoked
+	return slices.ContainsFunc(credential.RevokedBy(nil), func(p extension.RevokedPassword) bool { return slices.ContainsFunc(known, p.Equal) })
 }
 
 // The causes in the events about copies.

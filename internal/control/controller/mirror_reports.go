@@ -148,7 +148,7 @@ func (o *mirrorOp) createMirror(link *metadata.MirrorLink, news extension.Mirror
 	case o.img.Restorable(news.ID):
 		// The brokers keep its logs, and would take them for those of the new topic.
 		return errorf(ErrInvalidRequest, "a deleted topic here has the ID of the source's %s; purge it with "+
-			"`stele topic purge`", news.Topic)
+			"`stele topic purge`, and --erase-backup if this cluster has a backup", news.Topic)
 	}
 	request := kmsg.CreateTopicsRequestTopic{
 		Topic: news.Topic, NumPartitions: news.Partitions, ReplicationFactor: o.mirrorReplicas(news.ReplicationFactor),

@@ -109,7 +109,7 @@ func (r *round) newTopics(ctx context.Context) (topics []*sourceTopic) {
 			hasFailedOver := r.state == extension.MirrorPromoted && !state.ReadOnly()
 			if isDeleted && !hasFailedOver {
 				r.problem("topic", t.name, "its mirror was deleted in this cluster; bring it back with `stele topic "+
-					"undelete`, purge it and mirror it with another link, or leave the name out with --topics")
+					"undelete`, purge it with --erase-backup and mirror it with another link, or leave the name out with --topics")
 			}
 		case r.state == extension.MirrorPromoted:
 			// After a failback, the source also has the topics that were created here.

@@ -122,7 +122,8 @@ func TestApplicationsAreExactAfterForcedPromotions(t *testing.T) {
 	for round := 1; round <= rounds(t, "PROMOTIONS") && !t.Failed(); round++ {
 		s.await(s.translate(`stele mirror promote east --force --dry-run -b "$WEST"`), "back to the restore point")
 		s.suite.AwaitProgress()
-		if lags := round%3 == 2; lags {
+		lags := round%3 == 2
+		if lags {
 			s.sh(s.translate(`stele mirror update east --throttle 2kB -b "$WEST"`))
 			s.awaitLag(5 * time.Second)
 		}
@@ -130,7 +131,11 @@ func TestApplicationsAreExactAfterForcedPromotions(t *testing.T) {
 			node.Kill()
 		}
 		s.suite.AcrossFailover(func() time.Time {
-			harness.Contains(t, s.followSection("Fail over in a disaster"), "continue as after a crash")
+			if lags {
+				harness.Contains(t, s.sh(s.translate(`stele mirror promote east --force --exact --yes -b "$WEST"`)), "continue as after a crash")
+			} else {
+				harness.Contains(t, s.followSection("Fail over in a disaster"), "continue as after a crash")
+			}
 			s.address.MoveTo(s.standby.Bootstrap()[0])
 			return time.UnixMilli(s.status().Topics[0].Promotion.PointTime)
 		})
