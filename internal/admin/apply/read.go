@@ -206,5 +206,11 @@ func readStandbyLink(ctx context.Context, client *kgo.Client, cluster *desired.C
 	}
 	mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{})
 	cluster.StandbyLink = mirrors.StandbyLink()
+	for _, t := range mirrors.Topics {
+		// A standby keeps its copy of a topic that the primary has deleted, in case that was a mistake. No file declares that copy.
+		if t.Kept() && t.Link == cluster.StandbyLink {
+			delete(cluster.Topics, t.Topic)
+		}
+	}
 	return err
 }
