@@ -24,8 +24,9 @@ type httpPart struct {
 	registryEndpoint *metrics.Endpoint // nil unless the node listens for clients of the schema registry
 	connections      connectionLimit   // of both endpoints
 	logins           loginCache
-	checkingPassword chan struct{} // a lock, held while a client's password is verified
-	caughtUp         atomic.Bool   // see serveInSync
+	checkingPassword chan struct{}     // a lock, held while a client's password is verified
+	waitingForLogin  [64]chan struct{} // locks, one of which is taken before checkingPassword
+	caughtUp         atomic.Bool       // see serveInSync
 }
 
 // Readiness conditions reported by /readyz.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"hash/crc32"
 	"net"
 	"net/http"
 	"strings"
@@ -66,12 +67,16 @@ func (h *httpPart) clientAuthenticators() (listeners []*authn.Server) {
 func (h *httpPart) verifyLogin(
 	ctx context.Context, ip net.IP, scheme string, verify func([]*authn.Server) (authn.Identity, error),
 ) (security.Principal, error) {
-	// One at a time, with the delay after a failure, which bounds both the CPU time and the rate of guesses.
-	select {
-	case h.checkingPassword <- struct{}{}:
-		defer func() { <-h.checkingPassword }()
-	case <-ctx.Done():
-		return security.Anonymous, ctx.Err()
+	// One at a time, with the delay after a failure, which bounds both the CPU time and the rate of guesses. An address has only one
+	// place in that queue, so that its guesses delay another address by one failure at most.
+	ofAddress := h.waitingForLogin[crc32.ChecksumIEEE(ip)%uint32(len(h.waitingForLogin))]
+	for _, lock := range []chan struct{}{ofAddress, h.checkingPassword} {
+		select {
+		case lock <- struct{}{}:
+			defer func() { <-lock }()
+		case <-ctx.Done():
+			return security.Anonymous, ctx.Err()
+		}
 	}
 	identity, err := verify(h.clientAuthenticators())
 	if err != nil {
@@ -129,4 +134,12 @@ func (h *httpPart) forAdministrators(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 		}
 	})
+}
+
+// newAddressLocks returns the locks that the addresses of clients share by their hash.
+func newAddressLocks() (locks [64]chan struct{}) {
+	for i := range locks {
+		locks[i] = make(chan struct{}, 1)
+	}
+	return locks
 }

@@ -152,7 +152,7 @@ func (h *httpPart) registryPrincipal(r *http.Request, ip net.IP) (security.Princ
 		return security.Anonymous, errors.New("logins from other hosts need TLS; set http.security.protocol=SSL on the brokers")
 	}
 	user, password, isBasic := r.BasicAuth()
-	key := loginKey{digest: h.logins.digest(authorization)}
+	key := loginKey{digest: h.logins.digest(authorization), hasCertificate: hasCertificate(r)}
 	for i := range key.credentials {
 		key.credentials[i], _ = h.security.credentials().ScramCredentials().Get(metadata.ScramKey{User: user, Mechanism: int8(i + 1)})
 	}
@@ -161,10 +161,14 @@ func (h *httpPart) registryPrincipal(r *http.Request, ip net.IP) (security.Princ
 	}
 	scheme, token, _ := strings.Cut(authorization, " ")
 	principal, err := h.verifyLogin(r.Context(), ip, fmt.Sprintf("%.10s", scheme), func(listeners []*authn.Server) (authn.Identity, error) {
-		if !isBasic {
-			return logInWithSASL(r.Context(), listeners, ip, config.MechanismOAuthBearer, "n,,\x01auth=Bearer "+token+"\x01\x01")
+		open := h.openTo(r, listeners)
+		if !slices.ContainsFunc(open, func(l *authn.Server) bool { return len(l.Mechanisms) > 0 }) {
+			return authn.Identity{}, errors.New("no listener for applications accepts a password or a token without a client certificate")
 		}
-		if identity, err := logInWithSASL(r.Context(), listeners, ip, config.MechanismPlain, "\x00"+user+"\x00"+password); err == nil {
+		if !isBasic {
+			return logInWithSASL(r.Context(), open, ip, config.MechanismOAuthBearer, "n,,\x01auth=Bearer "+token+"\x01\x01")
+		}
+		if identity, err := logInWithSASL(r.Context(), open, ip, config.MechanismPlain, "\x00"+user+"\x00"+password); err == nil {
 			return identity, nil
 		}
 		return authn.VerifyPassword(h.security.credentials(), user, password, listeners...)
@@ -178,6 +182,20 @@ func (h *httpPart) registryPrincipal(r *http.Request, ip net.IP) (security.Princ
 	}
 	return principal, nil
 }
+
+// openTo returns the listeners whose logins a request may use. A listener that also demands a certificate must not be reduced to its
+// password, and the logins of the listener between the brokers are not for applications, if those have another listener with SASL.
+func (h *httpPart) openTo(r *http.Request, listeners []*authn.Server) []*authn.Server {
+	betweenBrokers := h.security.secured(h.config.InterBrokerListener())
+	isBetweenBrokers := func(l *authn.Server) bool { return betweenBrokers != nil && l == betweenBrokers.Server() }
+	hasOtherLogins := slices.ContainsFunc(listeners, func(l *authn.Server) bool { return !isBetweenBrokers(l) && len(l.Mechanisms) > 0 })
+	return slices.DeleteFunc(slices.Clone(listeners), func(l *authn.Server) bool {
+		needsCertificate := l.TLS != nil && (l.TLS.ClientAuth == tls.RequireAnyClientCert || l.TLS.ClientAuth == tls.RequireAndVerifyClientCert)
+		return (needsCertificate && !hasCertificate(r)) || (hasOtherLogins && isBetweenBrokers(l))
+	})
+}
+
+func hasCertificate(r *http.Request) bool { return r.TLS != nil && len(r.TLS.PeerCertificates) > 0 }
 
 // logInWithSASL tries the only message of a mechanism on each listener that has the mechanism.
 func logInWithSASL(ctx context.Context, listeners []*authn.Server, ip net.IP, mechanism, message string) (authn.Identity, error) {
@@ -201,8 +219,9 @@ type loginCache struct {
 
 // loginKey includes the user's stored credentials, so that a password stops working as soon as it is changed or deleted.
 type loginKey struct {
-	digest      [sha256.Size]byte
-	credentials [2]*metadata.UserScramCredentialRecord // for SHA-256 and SHA-512
+	digest         [sha256.Size]byte
+	credentials    [2]*metadata.UserScramCredentialRecord // for SHA-256 and SHA-512
+	hasCertificate bool
 }
 
 // The cache is emptied when it is this large or this old. The age matters for PLAIN, whose passwords are in the settings.

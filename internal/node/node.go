@@ -52,7 +52,8 @@ func newNode(c *config.Broker, logger *slog.Logger, opts Options) *Node {
 	}
 	n.http = &httpPart{
 		shared: n.shared, security: n.security, broker: n.broker, checkingPassword: make(chan struct{}, 1),
-		connections: connectionLimit{limit: maxHTTPConnections(handleLimit())},
+		waitingForLogin: newAddressLocks(),
+		connections:     connectionLimit{limit: maxHTTPConnections(handleLimit())},
 	}
 	return n
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sr"
 
 	"github.com/stelelog/stele/internal/admin/desired"
+	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/admin/registry"
 )
 
@@ -89,6 +90,10 @@ func (s Schemas) planSubject(
 	if awaitsReference {
 		return append(changes, registration), nil, nil
 	}
+	schema, err = s.pinned(ctx, client, subject.Name, 0)
+	if err != nil {
+		return nil, nil, err
+	}
 	if _, err := client.LookUp(ctx, subject.Name, schema); !registry.IsNotFound(err) {
 		return changes, nil, err
 	}
@@ -100,13 +105,46 @@ func (s Schemas) planSubject(
 	return append(changes, registration), incompatibilities, err
 }
 
+// pinned returns the schema of a subject, in which each reference to another declared file names the version that has that file. The
+// latest version of a shared subject may be the work of any producer. depth counts the references that have led to the subject.
+func (s Schemas) pinned(ctx context.Context, client registry.Client, subject string, depth int) (sr.Schema, error) {
+	schema := s[subject]
+	if depth > len(s) {
+		return schema, fmt.Errorf("the references of %s form a circle; remove one of them", subject)
+	}
+	schema.References = slices.Clone(schema.References)
+	for i, ref := range schema.References {
+		if _, isDeclared := s[ref.Subject]; !isDeclared || ref.Version != payload.Latest {
+			continue
+		}
+		target, err := s.pinned(ctx, client, ref.Subject, depth+1)
+		if err != nil {
+			return schema, err
+		}
+		found, err := client.LookUp(ctx, ref.Subject, target)
+		if err != nil {
+			return schema, fmt.Errorf("list %s above the schemas that refer to it: %w", ref.Subject, err)
+		}
+		schema.References[i].Version = found.Version
+	}
+	return schema, nil
+}
+
+func (s Schemas) register(ctx context.Context, client registry.Client, subject string) error {
+	schema, err := s.pinned(ctx, client, subject, 0)
+	if err == nil {
+		_, err = client.Register(ctx, subject, schema)
+	}
+	return err
+}
+
 func (x *Executor) changeSubject(ctx context.Context, changes []desired.Change) (err error) {
 	client := registry.NewClient(x.Client)
 	for _, change := range changes {
 		if change.Kind == desired.OfCompatibility {
 			err = client.SetLevel(ctx, change.Name, change.Value)
 		} else {
-			_, err = client.Register(ctx, change.Name, x.Schemas[change.Name])
+			err = x.Schemas.register(ctx, client, change.Name)
 		}
 		if err != nil {
 			return fmt.Errorf("subject %s: %w", change.Name, err)

@@ -49,7 +49,10 @@ func (q *request) readable(versions []*version) (*version, error) {
 		return nil, reject(codeNoSchema, "Schema %.40s not found", q.argument)
 	}
 	if !slices.ContainsFunc(versions, func(v *version) bool { return q.mayRead(v.Subject) }) {
-		return nil, q.requireUse(security.Read, versions[0].Subject)
+		// The denial is audited with its topic. Anybody could list the topics by trying IDs, if the response named it too.
+		_ = q.requireUse(security.Read, versions[0].Subject)
+		return nil, reject(codeDenied, "%s needs READ on a topic that uses the schema %.40s; `stele events --kind denied` names it to an "+
+			"administrator", q.client.Principal, q.argument)
 	}
 	return versions[0], nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/admin/schemas"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -298,7 +299,7 @@ func (q *request) add(value schemaValue, ids idMark) (any, error) {
 	}
 	v.guid = guid
 	// A GUID is an MD5 hash, and collisions of that can be constructed.
-	if others := q.state.byGUID[guid]; len(others) > 0 && others[0].Text != value.Text {
+	if others := q.state.byGUID[guid]; len(others) > 0 && !others[0].equals(&value.definition) {
 		return nil, reject(codeNotPermitted, "another schema has the same GUID; change any name or comment in this one")
 	}
 	// The printed text can be longer than the author's, and could then never be parsed again.
@@ -346,7 +347,8 @@ func (q *request) importVersion(p *proposal) (any, error) {
 	if value.Version <= 0 {
 		value.Version = q.nextVersion()
 	}
-	return q.add(value, idMark{max(q.state.ids.Highest, p.ID), q.state.ids.IssuedAt})
+	// The source may have higher IDs that are not imported yet, or that it has deleted for good. So the next ID jumps, as after a loss.
+	return q.add(value, idMark{max(q.state.ids.Highest, p.ID), new(int64(-extension.MinGap))})
 }
 
 // versionsToCheck returns those of the live versions with which the subject's level compares a new one.

@@ -5,7 +5,8 @@
 // immutable state, together with the records of any change. The records are appended only if the log has not grown meanwhile.
 // Otherwise the handler runs again. So a handler has no effects of its own. Start reading at Registry.Serve, and at routes.
 //
-// The package has no goroutines, and reads nothing before the first request. Registry.writing is taken before the other semaphores.
+// The package has no goroutines, and reads nothing before the first request. Registry.writing is taken before the other semaphores,
+// and Registry.proposing before Registry.parsing.
 package registry
 
 import (
@@ -56,6 +57,8 @@ const (
 	reloadAfter = time.Hour
 	// maxParsers limits how many schemas are parsed or compared at once, each of which can take tens of megabytes.
 	maxParsers = 2
+	// maxProposals limits the running handlers that keep a parsed schema of their request while they wait for a parser.
+	maxProposals = 4
 )
 
 // Registry is one broker's schema registry. It is safe for concurrent use.
@@ -67,7 +70,7 @@ type Registry struct {
 	reads    atomic.Int64
 	lastRead atomic.Pointer[time.Time]
 
-	writing, parsing semaphore
+	writing, proposing, parsing semaphore
 
 	reading semaphore // guards the following fields
 	readErr error     // of the latest attempt
@@ -79,7 +82,10 @@ type Registry struct {
 
 // New returns a registry that has read nothing yet.
 func New(o Options) *Registry {
-	return &Registry{o: o, writing: make(semaphore, 1), reading: make(semaphore, 1), parsing: make(semaphore, maxParsers)}
+	return &Registry{
+		o: o, writing: make(semaphore, 1), reading: make(semaphore, 1), proposing: make(semaphore, maxProposals),
+		parsing: make(semaphore, maxParsers),
+	}
 }
 
 // semaphore limits concurrent work to its capacity.

@@ -417,12 +417,28 @@ func TestAnImportKeepsIDsVersionsLevelsAndDeletions(t *testing.T) {
 			_, want := source.send(1, request, "")
 			target.expect(11, request, "", "200 "+want)
 		}
-		source.register("later-value", `"int"`)
-		target.register("own-value", `"long"`)
-		if err := copyAll(); err == nil || !strings.Contains(err.Error(), "the ID 5 already belongs to another schema") {
-			t.Errorf("got %v, want the import to stop at the ID that both registries have issued", err)
+		later, own := source.register("later-value", `"int"`), target.register("own-value", `"long"`)
+		if err := copyAll(); err != nil || own == later {
+			t.Errorf("the registries have issued the IDs %d and %d, and a further import gives %v; want different IDs, and no error", later, own, err)
+		}
+		source.expect(1, "PUT /mode?force=true", `{"mode":"IMPORT"}`, "200 ")
+		source.expect(1, "POST /subjects/clash-value/versions", bodyOf(`"float"`, fmt.Sprint(`"id":`, own)), "200 ")
+		if err := copyAll(); err == nil || !strings.Contains(err.Error(), "already belongs to another schema") {
+			t.Errorf("got %v, want the import to stop at the ID that both registries have", err)
 		}
 		target.register("own-key", `"string"`)
+	})
+}
+
+func TestAGUIDCannotBeTakenWithOtherReferences(t *testing.T) {
+	withCluster(t, nil, func(c cluster) {
+		c.register("address", `{"type":"fixed","name":"Address","size":1}`)
+		c.register("ddress", `{"type":"fixed","name":"Address","size":2}`)
+		refer := func(name, subject string) string {
+			return bodyOf(`["Address"]`, fmt.Sprintf(`"references":[{"name":%q,"subject":%q,"version":1}]`, name, subject))
+		}
+		c.expect(1, "POST /subjects/a-value/versions", refer("Addressa", "ddress"), "200 ")
+		c.expect(1, "POST /subjects/b-value/versions", refer("Address", "address"), "another schema has the same GUID")
 	})
 }
 

@@ -149,6 +149,12 @@ func checkSubject(subject string) error {
 // run calls the handler with a state. It may be called repeatedly.
 func (q *request) run(ctx context.Context, s *state) (any, error) {
 	q.ctx, q.state, q.records = ctx, s, nil
+	if len(q.body) > 0 {
+		if err := q.registry.proposing.acquire(ctx); err != nil {
+			return nil, err
+		}
+		defer q.registry.proposing.release()
+	}
 	return q.route.handle(q)
 }
 

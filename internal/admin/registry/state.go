@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/md5"
 	"crypto/sha256"
@@ -76,7 +77,8 @@ type definition struct {
 func (d *definition) format() schemas.Type { return cmp.Or(d.Type, schemas.Avro) }
 
 func (d *definition) equals(other *definition) bool {
-	return d.format() == other.format() && d.Text == other.Text && slices.Equal(d.References, other.References)
+	hasSameRules := bytes.Equal(d.Metadata, other.Metadata) && bytes.Equal(d.RuleSet, other.RuleSet)
+	return d.format() == other.format() && d.Text == other.Text && slices.Equal(d.References, other.References) && hasSameRules
 }
 
 // guid returns the ID that newer clients put in a record's header.
@@ -135,7 +137,7 @@ const idsSubject = "stele-ids"
 type idMark struct {
 	// Highest is the highest ID that any version has had.
 	Highest int `json:"highestId"`
-	// IssuedAt is the log's end when an ID was last issued, or nil if all IDs were imported.
+	// IssuedAt is the log's end when an ID was last issued, or nil if Stele has stored no ID. It is negative after an import.
 	IssuedAt *int64 `json:"issuedAtOffset,omitempty"`
 }
 

@@ -197,6 +197,10 @@ func (c jsonComparison) propertySchema(s *payload.JSONSchema, name string) *payl
 		return declared
 	}
 	const maxPattern = 256 // the compiled form of a pattern can be a thousand times as large
+	// The sorting alone could take minutes, if it were repeated for each of thousands of properties.
+	if !c.spend(len(s.Named("patternProperties"))) {
+		return nil
+	}
 	for _, pattern := range namesOf(s.Named("patternProperties"), nil) {
 		compiled, isKnown := c.patterns[pattern]
 		if !isKnown && len(pattern) <= maxPattern && c.spend(costOfPattern(pattern)) {

@@ -209,14 +209,13 @@ func (l *Log) createTopic(ctx context.Context, image *metadata.Image) error {
 	return nil
 }
 
-// Losses counts the events in which the cluster may have lost the whole topic: restores, forced promotions and deletions. A topic that
+// Losses counts the events in which the cluster may have lost the whole topic: restores, mirroring and deletions. A topic that
 // was created after the last restore point leaves no other trace.
 func (l *Log) Losses() (losses int64) {
 	image := l.o.Broker.Image()
-	for _, mirrored := range image.MirroredTopics().All() {
-		if mirrored.Promotion.Forced {
-			losses = 1
-		}
+	// Even without a forced promotion, a link may have copied records with IDs, and not the topic that explains them.
+	if image.MirroredTopics().Len() > 0 {
+		losses = 1
 	}
 	for _, deleted := range image.DeletedTopics().All() {
 		if deleted.Name == kafka.SchemasTopic {

@@ -123,7 +123,13 @@ changes those in the running cluster, so that growing does not restart the only 
 {{- define "stele.settings" -}}
 {{- $v := .Values }}
 {{- $protocol := include "stele.protocol" . }}
-{{- $s := dict "log.flush.interval.messages" 1 "schema.registry.listen" ":8081" }}
+{{- $s := dict "log.flush.interval.messages" 1 }}
+{{- /* An existing cluster may have another registry, which uses the same topic. And the registry accepts no password without TLS. */}}
+{{- $installed := (lookup "v1" "ConfigMap" .Release.Namespace (include "stele.name" .)).data }}
+{{- $isNewOrHasRegistry := or (not $installed) (contains "schema.registry.listen=:8081" (toString $installed)) }}
+{{- if and $isNewOrHasRegistry (ne $protocol "SASL_PLAINTEXT") }}
+{{- $_ := set $s "schema.registry.listen" ":8081" }}
+{{- end }}
 {{- $providers := list }}
 {{- if eq (int $v.replicas) 2 }}
 {{- /* The defaults for internal topics suit one node, and three or more. */}}
