@@ -57,6 +57,24 @@ func TestRecordToolsUseTheBuiltInRegistryWithoutAFlag(t *testing.T) {
 	stele(0, "", "consume orders --stop-at-end --format json", `"value":{"item":"cup"}`)
 }
 
+func TestSchemaCommandsShowChangeAndImportVersions(t *testing.T) {
+	t.Parallel()
+	dir, source := t.TempDir(), startRegistry(t)
+	stele, atTarget := inDir(t, source, dir), inDir(t, startRegistry(t), dir)
+	writeFiles(t, dir, map[string]string{"order.avsc": orderSchema(""), "new.avsc": orderSchema(`,{"name":"count","type":"int","default":1}`)})
+	stele(0, "", "schema list", "There is no subject")
+	stele(0, "", "schema register orders-value DIR/order.avsc", "is version 1 of the subject orders-value, with the ID 1.")
+	stele(0, "", "schema check orders-value DIR/new.avsc", "can become the next version")
+	stele(0, "", "schema register orders-value DIR/new.avsc", "is version 2")
+	stele(0, "", "schema list", "orders-value", "AVRO")
+	stele(0, "", "schema show id:1", "Version 1 of the subject orders-value has the ID 1.", `"name": "item"`)
+	stele(0, "", "schema compare orders-value", `+      "name": "count",`)
+	stele(0, "", "schema level orders-value --set full", "The compatibility level of the subject orders-value is FULL.")
+	stele(0, "", "schema delete orders-value@1 --yes", "Deleted version 1")
+	atTarget(0, "", "schema import "+source.RegistryURL(), "has the 2 versions")
+	atTarget(0, "", "schema list orders-value --output json", `"id": 2`)
+}
+
 func TestCommandsSayHowToTurnTheRegistryOn(t *testing.T) {
 	t.Parallel()
 	fails(t, 1, []string{"schema", "list"}, "set schema.registry.listen")

@@ -96,7 +96,8 @@ var rules = []rule{
 				!under(p, "internal/admin/migrate", "internal/admin/dump")
 			speaksProtocol := isAdminClient || under(p, "internal/server/api", "internal/server/lifecycle",
 				"internal/server/interbroker", "internal/server/network", "internal/security/dialcheck", "internal/protocol/call",
-				"internal/replication/mirror", "internal/server/mirrorlink", "internal/node", "internal/cli")
+				"internal/replication/mirror", "internal/server/mirrorlink", "internal/server/schemalog", "internal/node",
+				"internal/cli")
 			return !isTest(p) && under(p, "internal") && !speaksProtocol
 		},
 		instead: "return a typed error; server's errors.go is the one table (broker reads codes that a controller sent)",

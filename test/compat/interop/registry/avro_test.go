@@ -101,7 +101,7 @@ func TestAvroVerdictsEqualThoseOfApacheAvro(t *testing.T) {
 	must(t, err)
 	var pairs, verdicts []string
 	counts := map[string]int{}
-	for seed := uint64(0); counts["COMPATIBLE"]+counts["INCOMPATIBLE"] < 10_000; seed++ {
+	for seed := uint64(0); counts["COMPATIBLE"]+counts["INCOMPATIBLE"] < 13_000; seed++ {
 		writerText, _ := (&generator{seed: seed}).schema("r", 0)
 		readerText, _ := (&generator{seed: seed, deviate: rand.New(rand.NewPCG(seed, 1))}).schema("r", 0)
 		if readerText == writerText {
@@ -127,8 +127,10 @@ func TestAvroVerdictsEqualThoseOfApacheAvro(t *testing.T) {
 	out, err := judge.Output()
 	must(t, err)
 	wanted, differences := strings.Fields(string(out)), 0
+	clear(counts)
 	for i, got := range verdicts {
-		if got == wanted[i] {
+		counts[wanted[i]]++
+		if got == wanted[i] || wanted[i] == "NONE" {
 			continue
 		}
 		if differences++; differences <= 5 {
@@ -136,7 +138,7 @@ func TestAvroVerdictsEqualThoseOfApacheAvro(t *testing.T) {
 		}
 	}
 	t.Logf("%d differences in %v", differences, counts)
-	if min(counts["COMPATIBLE"], counts["INCOMPATIBLE"]) < 2000 {
-		t.Error("want at least 2,000 pairs with each verdict")
+	if counts["COMPATIBLE"]+counts["INCOMPATIBLE"] < 10_000 || min(counts["COMPATIBLE"], counts["INCOMPATIBLE"]) < 2000 {
+		t.Error("want verdicts on 10,000 pairs, and at least 2,000 of each kind")
 	}
 }

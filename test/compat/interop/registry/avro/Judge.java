@@ -24,7 +24,7 @@ public class Judge {
         try {
             return SchemaCompatibility.checkReaderWriterCompatibility(reader, writer).getType().name();
         } catch (RuntimeException e) {
-            return "INCOMPATIBLE"; // a field's aliases match several fields of the writer
+            return "NONE"; // a field's aliases match several fields of the writer, even if only in a branch that is not needed
         }
     }
 }
