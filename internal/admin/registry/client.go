@@ -122,7 +122,7 @@ func NewClient(client *kgo.Client) Client {
 // ClientOf returns a client of the registry that r reads.
 func ClientOf(r *payload.Registry) Client { return Client{r.Client()} }
 
-// do sends a request, and decodes the response into result unless that is nil. The path has a %s for each of the arguments.
+// do sends a request, and decodes the response into result unless that is nil. The path has a %v for each of the arguments.
 func (c Client) do(ctx context.Context, method string, body, result any, path string, arguments ...any) error {
 	for i, argument := range arguments {
 		arguments[i] = url.PathEscape(fmt.Sprint(argument))
@@ -164,26 +164,26 @@ type Version = sr.SubjectSchema
 
 // Subjects returns the subjects that the client may read, sorted.
 func (c Client) Subjects(ctx context.Context, withDeleted bool) (subjects []string, err error) {
-	err = c.do(ctx, http.MethodGet, nil, &subjects, "/subjects?deleted=%s", withDeleted)
+	err = c.do(ctx, http.MethodGet, nil, &subjects, "/subjects?deleted=%v", withDeleted)
 	return subjects, err
 }
 
 // Versions returns the numbers of a subject's versions in ascending order.
 func (c Client) Versions(ctx context.Context, subject string, withDeleted bool) (numbers []int, err error) {
-	err = c.do(ctx, http.MethodGet, nil, &numbers, "/subjects/%s/versions?deleted=%s", subject, withDeleted)
+	err = c.do(ctx, http.MethodGet, nil, &numbers, "/subjects/%v/versions?deleted=%v", subject, withDeleted)
 	return numbers, err
 }
 
 // Version returns a version, even if it is soft-deleted. payload.Latest selects the newest live version.
 func (c Client) Version(ctx context.Context, subject string, number int) (v Version, err error) {
-	err = c.do(ctx, http.MethodGet, nil, &v, "/subjects/%s/versions/%s?deleted=%s", subject, number, number != payload.Latest)
+	err = c.do(ctx, http.MethodGet, nil, &v, "/subjects/%v/versions/%v?deleted=%v", subject, number, number != payload.Latest)
 	return v, err
 }
 
 // ByID returns the first version with an ID that the client may read.
 func (c Client) ByID(ctx context.Context, id int) (Version, error) {
 	var uses []subjectVersion
-	if err := c.do(ctx, http.MethodGet, nil, &uses, "/schemas/ids/%s/versions?deleted=true", id); err != nil {
+	if err := c.do(ctx, http.MethodGet, nil, &uses, "/schemas/ids/%v/versions?deleted=true", id); err != nil {
 		return Version{}, err
 	}
 	if len(uses) == 0 {
@@ -194,13 +194,13 @@ func (c Client) ByID(ctx context.Context, id int) (Version, error) {
 
 // LookUp returns the live version of a subject that is the given schema.
 func (c Client) LookUp(ctx context.Context, subject string, schema sr.Schema) (v Version, err error) {
-	err = c.do(ctx, http.MethodPost, schema, &v, "/subjects/%s", subject)
+	err = c.do(ctx, http.MethodPost, schema, &v, "/subjects/%v", subject)
 	return v, err
 }
 
 // Register makes a schema a version of a subject, unless it is one already.
 func (c Client) Register(ctx context.Context, subject string, schema sr.Schema) (Version, error) {
-	if err := c.do(ctx, http.MethodPost, schema, nil, "/subjects/%s/versions", subject); err != nil {
+	if err := c.do(ctx, http.MethodPost, schema, nil, "/subjects/%v/versions", subject); err != nil {
 		return Version{}, err
 	}
 	return c.LookUp(ctx, subject, schema) // other registries respond with only the ID
@@ -209,7 +209,7 @@ func (c Client) Register(ctx context.Context, subject string, schema sr.Schema) 
 // Check returns why a schema could not become the next version of a subject.
 func (c Client) Check(ctx context.Context, subject string, schema sr.Schema) (problems []string, err error) {
 	var verdict sr.CheckCompatibilityResult
-	err = c.do(ctx, http.MethodPost, schema, &verdict, "/compatibility/subjects/%s/versions?verbose=true", subject)
+	err = c.do(ctx, http.MethodPost, schema, &verdict, "/compatibility/subjects/%v/versions?verbose=true", subject)
 	if err != nil || verdict.Is {
 		return nil, err
 	}
@@ -223,7 +223,7 @@ func (c Client) Check(ctx context.Context, subject string, schema sr.Schema) (pr
 // that has no level of its own.
 func (c Client) Level(ctx context.Context, subject string, orInherited bool) (string, error) {
 	var config struct{ CompatibilityLevel string }
-	err := c.do(ctx, http.MethodGet, nil, &config, "/config/%s?defaultToGlobal=%s", subject, orInherited)
+	err := c.do(ctx, http.MethodGet, nil, &config, "/config/%v?defaultToGlobal=%v", subject, orInherited)
 	if IsNotFound(err) && !orInherited {
 		return "", nil
 	}
@@ -232,12 +232,12 @@ func (c Client) Level(ctx context.Context, subject string, orInherited bool) (st
 
 // SetLevel sets the compatibility level of a subject, or that of the registry for "".
 func (c Client) SetLevel(ctx context.Context, subject, level string) error {
-	return c.do(ctx, http.MethodPut, map[string]string{"compatibility": level}, nil, "/config/%s", subject)
+	return c.do(ctx, http.MethodPut, map[string]string{"compatibility": level}, nil, "/config/%v", subject)
 }
 
 // Delete soft-deletes a version, or all versions for the number 0. If isPermanent is set, it then erases them.
 func (c Client) Delete(ctx context.Context, subject string, number int, isPermanent bool) error {
-	path := "/subjects/%s"
+	path := "/subjects/%v"
 	if number != 0 {
 		path += fmt.Sprint("/versions/", number)
 	}

@@ -108,7 +108,7 @@ func (c Client) Import(ctx context.Context, contents *Contents, progress func(fo
 func (c Client) importContents(ctx context.Context, contents *Contents, progress func(format string, args ...any)) error {
 	for i, v := range contents.Versions {
 		progress("imported %d of %d versions", i, len(contents.Versions))
-		if err := c.do(ctx, http.MethodPost, v, nil, "/subjects/%s/versions", v.Subject); err != nil {
+		if err := c.do(ctx, http.MethodPost, v, nil, "/subjects/%v/versions", v.Subject); err != nil {
 			return fmt.Errorf("version %d of the subject %s: %w", v.Version, v.Subject, err)
 		}
 	}
