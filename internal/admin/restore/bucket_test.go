@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"testing"
@@ -20,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
+	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/virtual"
@@ -112,7 +114,7 @@ func TestATestClusterCannotTakeTheBucketOfARunningCluster(t *testing.T) {
 				// The operator tries the other advice of doctor.
 				test.Must(topics.AdmitApplications(t.Context(), test.Client))
 				test.CreateTopic("experiment", 1)
-				time.Sleep(time.Minute)
+				<-time.After(time.Minute)
 				expectError(t, resolve(test), "still running")
 
 				stored, err := bucketOf(production).Topics(t.Context())
@@ -126,13 +128,32 @@ func TestATestClusterCannotTakeTheBucketOfARunningCluster(t *testing.T) {
 	}
 }
 
+// withoutHeartbeats is the store of an owner of release 0.1.0.
+type withoutHeartbeats struct{ tier.Store }
+
+func (s withoutHeartbeats) Get(ctx context.Context, key string) ([]byte, tier.Version, error) {
+	if strings.HasSuffix(key, "/heartbeat") {
+		return nil, tier.Absent, tier.ErrNotFound
+	}
+	return s.Store.Get(ctx, key)
+}
+
+func TestTheRestorePointsOfAnOwnerWithoutHeartbeatsShowThatItRuns(t *testing.T) {
+	withBackedUpOrders(t, func(t *testing.T, production *virtual.Trio) {
+		test, bucket := production.TestCluster(1, backupSettings...), bucketOf(production)
+		bucket.Store = withoutHeartbeats{bucket.Store}
+		_, err := restore.Plan(t.Context(), test.Client, bucket, restore.Options{Progress: func(string, int, int) {}})
+		expectError(t, err, "still running", "took restore point")
+	}, "remote.log.backup.interval.ms=30000")
+}
+
 func TestARestoreWaitsOnlyBrieflyForALostCluster(t *testing.T) {
 	for lostFor, maxWait := range map[time.Duration]time.Duration{0: 30 * time.Second, 6 * time.Minute: 10 * time.Second} {
 		t.Run(fmt.Sprint("lost for ", lostFor), func(t *testing.T) {
 			withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
-				time.Sleep(time.Minute)
+				<-time.After(time.Minute)
 				c.LoseAllDisks()
-				time.Sleep(lostFor)
+				<-time.After(lostFor)
 				began := time.Now()
 				c.Must(runRestore(c, restore.Options{}))
 				if took := time.Since(began); took > maxWait {
@@ -150,7 +171,7 @@ func TestARestoreDoesNotTakeItsOwnHeartbeatsForThoseOfTheOldCluster(t *testing.T
 		// Without the owner document, the store admits the empty cluster.
 		c.Must(bucketOf(c).Store.Delete(t.Context(), []string{bucketOf(c).ClusterKey("owner")}))
 		c.Must(topics.AdmitApplications(t.Context(), c.Client))
-		time.Sleep(15 * time.Second)
+		<-time.After(15 * time.Second)
 		c.Must(runRestore(c, restore.Options{Point: "orders"}))
 		c.Must(c.ExpectValues("orders", allOrders))
 	})
@@ -190,7 +211,7 @@ func TestAPurgeFreesTheDisksAndLeavesTheBackupAlone(t *testing.T) {
 		_, err := topics.Delete(t.Context(), c.Client, "orders")
 		c.Must(err)
 		c.Must(topics.PurgeDeleted(t.Context(), c.Client, "orders", id))
-		time.Sleep(time.Minute)
+		<-time.After(time.Minute)
 		c.Must(runRestore(c, restore.Options{Topics: []string{"orders"}, Point: "orders"}))
 		c.Must(c.ExpectValues("orders", allOrders))
 	})
@@ -250,7 +271,7 @@ func TestTheBrokersFindACorruptRecordInTheBackupAndUploadItAgain(t *testing.T) {
 	withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
 		partition := kafka.TopicIDPartition{TopicID: topicID(c, "orders")}
 		corrupt(c, objectsOf(c, bucketOf(c).Key(partition, ""), ".segment")[0])
-		time.Sleep(90 * time.Second)
+		<-time.After(90 * time.Second)
 		verified, err := bucketOf(c).Verify(t.Context(), partition, true, func(int64) {})
 		if err != nil || len(verified.Problems) > 0 {
 			t.Errorf("the backup has the problems %q (%v), want it repaired", verified.Problems, err)
@@ -272,7 +293,7 @@ func TestACorruptRecordThatOnlyTheHistoryHasIsAFindingUntilItIsGivenUp(t *testin
 		c.Must(err)
 		takePoint(c, "trimmed")
 		corrupt(c, objectsOf(c, bucketOf(c).Key(partition, ""), ".segment")[0])
-		time.Sleep(90 * time.Second)
+		<-time.After(90 * time.Second)
 		expectFinding := func(want bool) {
 			t.Helper()
 			c.Eventually(func() error {
@@ -284,6 +305,38 @@ func TestACorruptRecordThatOnlyTheHistoryHasIsAFindingUntilItIsGivenUp(t *testin
 		_, err = bucketOf(c).Repair(t.Context(), partition, tier.RepairOptions{Data: true, Progress: func(int64) {}})
 		c.Must(err)
 		expectFinding(false)
+	}, checksEveryMinute)
+}
+
+// archivingStore has moved the records to a storage class from which they cannot be read.
+type archivingStore struct {
+	tier.Store
+	from time.Time
+}
+
+func (s archivingStore) GetRange(ctx context.Context, key string, position, length int64) (io.ReadCloser, error) {
+	if time.Now().Before(s.from) {
+		return s.Store.GetRange(ctx, key, position, length)
+	}
+	return nil, errors.New("InvalidObjectState")
+}
+
+func TestACheckThatCannotReadTheBackupIsAFinding(t *testing.T) {
+	withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
+		customize := c.Customize
+		c.Customize = func(id int, n *virtual.Node, options *node.Options) error {
+			err := customize(id, n, options)
+			options.Store = archivingStore{options.Store, time.Now().Add(50 * time.Second)} // after the claims of the new leaders
+			return err
+		}
+		for _, id := range c.IDs {
+			c.Kill(id)
+		}
+		c.Heal()
+		<-time.After(90 * time.Second)
+		if said := findings(c); !strings.Contains(said, "check the contents of the store") || !strings.Contains(said, "InvalidObjectState") {
+			t.Errorf("want a finding with the failure of the check, got:\n%s", said)
+		}
 	}, checksEveryMinute)
 }
 
