@@ -66,7 +66,9 @@ func TestEveryDocumentedLimitReportsItsUsage(t *testing.T) {
 		}
 		reported[l.Name], rejects[l.Name] = l, l.WhenFull == extension.Rejects
 	}
-	if documented := documentedLimits(t); !maps.Equal(documented, rejects) {
+	documented := documentedLimits(t)
+	delete(documented, "schema-registry") // this package cannot link the registry, so package schemaregistry checks that limit
+	if !maps.Equal(documented, rejects) {
 		t.Errorf("by name, whether a limit rejects is\n%v in the node, and\n%v in limits.md; want the same", rejects,
 			documented)
 	}

@@ -96,6 +96,11 @@ var limitHelps = map[string]limitHelp{
 		free:   "look for a group that keeps gaining members in `stele group list`",
 		raise:  "raise group.coordinator.max.bytes with `stele config set`", shared: true,
 	},
+	"schema-registry": {
+		effect: "new schemas are rejected",
+		free:   "find the subjects that no record needs with `stele schema list`, and remove them with `stele schema delete --permanent`",
+		raise:  "run another schema registry beside the cluster, because this limit is fixed",
+	},
 	"group.max.size":          groupSizeHelp,
 	"group.consumer.max.size": groupSizeHelp,
 	"group.share.max.size": {

@@ -162,3 +162,15 @@ func TestOnlyTheDefaultAddressMayBeInUse(t *testing.T) {
 		t.Errorf("got %v, want an error that names the setting", err)
 	}
 }
+
+func TestTheRegistryReportsItsLimit(t *testing.T) {
+	t.Parallel()
+	settings := []string{"http.listen=127.0.0.1:0", "schema.registry.listen=127.0.0.1:0"}
+	n := inprocess.Run(t, inprocess.Options{Dir: t.TempDir(), Node: node.Options{Registry: New}, Settings: settings})
+	resp, err := http.Get("http://" + n.HTTPAddr().String() + "/metrics")
+	must(t, err)
+	defer resp.Body.Close()
+	page, err := io.ReadAll(resp.Body)
+	must(t, err)
+	harness.Contains(t, string(page), `stele_limit_used{limit="schema-registry",when_full="rejects"} 0`)
+}
