@@ -38,13 +38,13 @@ def avro(version, conf):
     money = {"type": "record", "name": "Money", "fields": [{"name": "cents", "type": "long"}]}
     order = {"type": "record", "name": "Order", "doc": str(version), "fields": [{"name": "total", "type": "Money"}]}
     serializer = AvroSerializer(registry(), referring(order, "AVRO", "Money", money), conf=conf)
-    return serializer, AvroDeserializer(registry()), {"total": {"cents": version}}
+    return serializer, AvroDeserializer(registry()), {"total": {"cents": 10**15 + version}}
 
 
 def json_schema(version, conf):
     order = {"title": "Order", "description": str(version), "properties": {"total": {"$ref": "money.json"}}}
     serializer = JSONSerializer(referring(order, "JSON", "money.json", {"type": "integer"}), registry(), conf=conf)
-    return serializer, JSONDeserializer(None, schema_registry_client=registry()), {"total": version}
+    return serializer, JSONDeserializer(None, schema_registry_client=registry()), {"total": 10**15 + version}
 
 
 def protobuf(version, conf):
@@ -59,7 +59,7 @@ def protobuf(version, conf):
         pool.AddSerializedFile(file.SerializeToString())
     message = message_factory.GetMessageClass(pool.FindMessageTypeByName("shop.Order"))
     deserializer = ProtobufDeserializer(message, schema_registry_client=registry())
-    return ProtobufSerializer(message, registry(), conf), deserializer, message(total={"cents": version})
+    return ProtobufSerializer(message, registry(), conf), deserializer, message(total={"cents": 10**15 + version})
 
 
 kafka = {**settings("librdkafka.properties"), "log_level": "0"}

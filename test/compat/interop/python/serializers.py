@@ -93,7 +93,7 @@ def check_protobuf():
     original, encoded = check(
         "protobuf", ProtobufSerializer(item, registry, TOPIC_NAMES), ProtobufDeserializer(item, TOPIC_NAMES),
         item(id=2**64 - 1, price=money_pb2.Money(currency_code="EUR", units=12)),
-        {"id": str(2**64 - 1), "price": {"currency_code": "EUR", "units": "12"}},
+        {"id": str(2**64 - 1), "price": {"currency_code": "EUR", "units": "12", "nanos": 0}},
         "--key-message", "Order.Item", "--value-message", "shop.Order.Item")
     # This deserializer is given the message type, and would not notice a wrong index.
     assert encoded.value() == original.value(), f"stele encoded {encoded.value()}, want {original.value()}"
