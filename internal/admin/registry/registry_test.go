@@ -169,7 +169,7 @@ func TestTheAPIBehavesAsClientsExpect(t *testing.T) {
 			{"POST /subjects/new-value/versions", bodyOf(`"long"`), "42205"},
 			{"POST /subjects/copies-value/versions", bodyOf(order), `{"id":1,`},
 			{"DELETE /mode", "", "200 "},
-			{"POST /subjects/new-value/versions", bodyOf(`"long"`), `{"id":71,`},
+			{"POST /subjects/new-value/versions", bodyOf(`"long"`), `{"id":10000`},
 		} {
 			c.expect(1+i%3, step[0], step[1], step[2])
 		}
