@@ -73,7 +73,7 @@ gets as its input. A batch is committed only after the command has succeeded, an
 failure ends stele consume with status 1. After a crash, the command can get a batch again.`,
 		Example: `  stele consume greetings --from earliest --stop-at-end
   stele consume orders --group billing
-  stele consume orders --group loader --exec 'psql -c "copy orders from stdin csv"'
+  stele consume orders --group loader --exec ./load-batch.sh
   stele consume orders --stop-at-end --value-schema order.proto
   stele consume jobs --share-group workers --count 10
   stele consume orders --from -1h --format '%p/%o@%e %k = %v'
