@@ -160,6 +160,7 @@ func TestStandbyThroughASwitchoverAnUndoARotationAndASwitchBack(t *testing.T) {
 	run(t, withStandby, func(c *production.Cluster) {
 		s := linkSites(c)
 		s.inTurn(s.switchOver, s.undo, s.rotate, s.switchBack)
+		c.Sh("stele topic delete ledger-wrong --yes") // the undo has deleted this topic while the east was the standby
 	})
 }
 
