@@ -70,7 +70,8 @@ func TestSchemasFromASecuredRegistry(t *testing.T) {
 		return run(t, stdin, append(args, "t-schemas", "--command-config", file)...)
 	}
 
-	const first, edited = `12.34|{"price":{"units":"5"}}` + "\n", `12.34|{"price":{"units":"6"}}` + "\n"
+	const first = `12.34|{"price":{"currency_code":"","units":"5","nanos":0}}` + "\n"
+	const edited = `12.34|{"price":{"currency_code":"","units":"6","nanos":0}}` + "\n"
 	args := []string{"produce", "-k", "|", "--key-schema", "latest", "--value-schema", "subject:prices@1"}
 	check(t, stele(first+`1|{"price":{"units":true}}`, args...), 1, args, "line 2: value:", "field .price.units",
 		"; written: line 1;")
