@@ -33,7 +33,7 @@ packages_except = $(shell printf '%s\n' $(ALL_PACKAGES) | grep -Ev '$(1)')
 # The packages of make e2e. All others belong to make test.
 E2E := /stele/(test|bench|consumer)(/|$$)
 # The packages of make e2e that need only CPU time. The others wait for servers in real time.
-E2E_VIRTUAL := /stele/test/(sim|lint|mutants|e2e/(isolation|expectations))(/|$$)
+E2E_VIRTUAL := /stele/test/(sim|lint|mutants|e2e/(costs|isolation|expectations))(/|$$)
 
 # $(call compile,flags,packages) compiles the tests of packages. go test would do that beside the tests that already run.
 compile = $(GO) list -tags invariants $(1) -test -export $(2) >/dev/null
@@ -45,11 +45,11 @@ shard  = $(shell printf '%s\n' $(3) | awk 'NR % $(2) == $(1) % $(2)')
 
 # Suites that gain little from the race detector: the server is a separate, uninstrumented process, or the simulator
 # has one goroutine. test/e2e/settings is very slow with it. `make soak` includes them.
-NO_RACE := /test/(e2e/(docs|doctor|expectations|node|replication|settings)|compat/golden|lint|sim|sim/control)$$
+NO_RACE := /test/(e2e/(costs|docs|doctor|expectations|node|replication|settings)|compat/golden|lint|sim|sim/control)$$
 # The packages that CI runs under the race detector: those whose goroutines share the most state.
 RACE_IN_CI   := /(consumer|coordinator|replication/replica|server/.*)$$
 RACE_IN_REST  = $(call packages_except,$(NO_RACE)|$(RACE_IN_CI))
-RACE_IN_SOAK  = $(filter-out %/test/lint,$(call packages,$(NO_RACE)|/test/sim/(cluster|storage)$$))
+RACE_IN_SOAK  = $(filter-out %/test/lint %/e2e/costs,$(call packages,$(NO_RACE)|/test/sim/(cluster|storage)$$))
 
 # SUITE-ci is the part of a suite that CI runs, and SUITE-rest is all else. These variables select the tests of each part.
 SLOW_TESTS    = ^($(shell grep '^Test' test/slow-tests.txt | paste -sd '|' -))$$

@@ -107,40 +107,41 @@ func (b *bench) newTrio(kind string) (*trio, error) {
 		return nil, err
 	}
 	c := &trio{kind: kind, dir: dir}
-	var controllers, seeds []string
+	var controllers []string
 	for i := range c.members {
 		m, err := c.reserve(b, i+1)
 		if err != nil {
 			return nil, err
 		}
 		c.members[i] = m
-		controllers, seeds = append(controllers, m.ControllerAddr()), append(seeds, m.Addr())
+		controllers = append(controllers, m.ControllerAddr())
 	}
-	err = c.each(func(i int, m member) error {
-		if err := c.configure(b.ctx, m, i+1, harness.Voters(controllers...)); err != nil {
-			return err
-		}
-		return m.Start(b.ctx)
-	})
+	err = c.each(func(i int, m member) error { return c.configure(b.ctx, m, i+1, harness.Voters(controllers...)) })
 	if err != nil {
-		c.stop()
 		return nil, err
 	}
-	// Retry quickly so that client backoff does not distort the measurement.
-	c.client, err = kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.MetadataMinAge(20*time.Millisecond),
-		kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.RetryBackoffFn(func(int) time.Duration {
-			return 20 * time.Millisecond
-		}), kgo.DialTimeout(time.Second), kgo.ProducerLinger(0), kgo.DisableIdempotentWrite(),
-		kgo.UnknownTopicRetries(-1))
+	return c, c.start(b.ctx)
+}
+
+// start starts the members, connects c.client with some more options, and waits until the cluster is healthy. After an error,
+// the cluster is stopped.
+func (c *trio) start(ctx context.Context, options ...kgo.Opt) error {
+	err := c.each(func(_ int, m member) error { return m.Start(ctx) })
 	if err == nil {
-		err = c.awaitHealthy(b.ctx)
+		// Retry quickly so that client backoff does not distort the measurement.
+		c.client, err = kgo.NewClient(append(options,
+			kgo.SeedBrokers(c.members[0].Addr(), c.members[1].Addr(), c.members[2].Addr()),
+			kgo.MetadataMinAge(20*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+			kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }),
+			kgo.ProducerLinger(0), kgo.DisableIdempotentWrite(), kgo.UnknownTopicRetries(-1), kgo.DialTimeout(time.Second))...)
+	}
+	if err == nil {
+		err = c.awaitHealthy(ctx)
 	}
 	if err != nil {
 		c.stop()
-		return nil, err
 	}
-	return c, nil
+	return err
 }
 
 func (c *trio) each(do func(i int, m member) error) error { return harness.Each(c.members[:], do) }

@@ -36,9 +36,10 @@ type bench struct {
 	json    string
 	rows    []row
 
-	warmUpCosts []float64  // of the current row
-	clusters    []*trio    // running during the three-node rows
-	files       sync.Mutex // held while an input file is written
+	production  *production // during the rows of the production cluster
+	warmUpCosts []float64   // of the current row
+	clusters    []*trio     // running during the three-node rows
+	files       sync.Mutex  // held while an input file is written
 }
 
 func main() {
@@ -131,7 +132,7 @@ func (b *bench) run(rep *report) (err error) {
 	for _, mode := range []struct {
 		fixture fixture
 		cpu     int // CPU to pin the servers to, or -1
-	}{{own, -1}, {bound, 1}, {encrypted, 1}, {free, -1}, {three, -1}} {
+	}{{secured, -1}, {own, -1}, {bound, 1}, {encrypted, 1}, {free, -1}, {three, -1}} {
 		var rows []row
 		for _, r := range b.rows {
 			if r.fixture == mode.fixture {
@@ -156,7 +157,15 @@ func (b *bench) run(rep *report) (err error) {
 func (b *bench) measure(rows []row, f fixture, cpu int, rep *report) error {
 	var servers []server
 	defer b.stopTrios()
-	if f != own && f != three {
+	switch f {
+	case own, three:
+	case secured:
+		stop, err := b.startProduction()
+		if err != nil {
+			return err
+		}
+		defer stop()
+	default:
 		servers = b.serversLike(process{cpu: cpu, tls: f == encrypted})
 		stop, err := b.launch(servers...)
 		if err != nil {

@@ -18,6 +18,7 @@ const (
 	encrypted                // as bound, with a TLS listener
 	free                     // both on all cores, which they share with their clients
 	three                    // three nodes of each, on all cores
+	secured                  // as three, with TLS, logins and ACLs; Stele's nodes are those of `stele init`
 )
 
 // row is one line of the table.
@@ -96,7 +97,7 @@ func allRows(every bool) []row {
 		name: "9,000 leaderships: created by one request, and served elsewhere after kill -9", section: sectionCluster,
 		measure: (*bench).leaderships,
 	})
-	rows = slices.Concat(rows, growthRows(), controlRows(), groupRows, shareRows, tierRows, backupRows)
+	rows = slices.Concat(rows, productionRows(), smallRows(), growthRows(), controlRows(), groupRows, shareRows, tierRows, backupRows)
 	base := load{partitions: 16, record: 1 << 10, batch: 16 << 10, conns: 1, acks: -1}
 	with := func(change func(*load)) load {
 		l := base

@@ -123,9 +123,10 @@ func (p *process) stop() {
 
 type stele struct {
 	process
-	b        *bench
-	http     int // pprof port, or 0
-	settings []string
+	b          *bench
+	http       int // pprof port, or 0
+	settings   []string
+	configFile string // a server.properties, or empty
 }
 
 func (s *stele) name() string { return "stele" }
@@ -158,7 +159,7 @@ func (s *stele) exec() error {
 
 // serve starts the process with exactly these settings.
 func (s *stele) serve(settings []string) error {
-	node := harness.Node{Binary: s.b.stele, LogFile: filepath.Join(s.dir, "out.log")}
+	node := harness.Node{Binary: s.b.stele, ConfigFile: s.configFile, LogFile: filepath.Join(s.dir, "out.log")}
 	err := pinned(s.cpu, func() error { return node.Start(s.data(), settings...) })
 	s.latest = node.Process
 	return err

@@ -1,6 +1,7 @@
 package log
 
 import (
+	"bytes"
 	"crypto/rand"
 	"errors"
 	"maps"
@@ -81,9 +82,16 @@ type diskLock chan struct{}
 func (l diskLock) Lock()   { l <- struct{}{} }
 func (l diskLock) Unlock() { <-l }
 
+// Every record of a producer with small batches passes through an entry and a round, on each replica. Without these pools,
+// allocating and collecting their memory takes over a tenth of the broker's CPU time.
+var (
+	entryBuffers = sync.Pool{New: func() any { return new([]byte) }}
+	roundBuffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
+)
+
 // journalRound is the entries that share one write and one sync.
 type journalRound struct {
-	record   []byte // begins with room for the header
+	record   *bytes.Buffer // begins with room for the header; valid until the round is written
 	segments []string
 	done     chan struct{}
 	err      error // valid once done is closed
@@ -179,7 +187,7 @@ var errNotJournaled = errors.New("the journal did not take the entry")
 func (j *journal) commit(m *journalMember, entry []byte) error {
 	j.mu.Lock()
 	// Thousands of logs may flush at once, and the round must not take memory for all of them.
-	roundIsFull := j.next != nil && int64(len(j.next.record)) > j.fileBytes/4
+	roundIsFull := j.next != nil && int64(j.next.record.Len()) > j.fileBytes/4
 	if m.left || roundIsFull {
 		j.mu.Unlock()
 		return errNotJournaled
@@ -207,9 +215,10 @@ func (j *journal) cancel(m *journalMember) error {
 func (j *journal) addLocked(entry []byte) (round *journalRound, isFirst bool) {
 	isFirst = j.next == nil
 	if isFirst {
-		j.next = &journalRound{record: make([]byte, journalHeaderSize), done: make(chan struct{})}
+		j.next = &journalRound{record: roundBuffers.Get().(*bytes.Buffer), done: make(chan struct{})}
+		j.next.record.Write(make([]byte, journalHeaderSize))
 	}
-	j.next.record = append(j.next.record, entry...)
+	j.next.record.Write(entry)
 	return j.next, isFirst
 }
 
@@ -228,6 +237,8 @@ func (j *journal) await(round *journalRound, writes bool) error {
 	j.next = nil
 	j.mu.Unlock()
 	round.err = j.write(round)
+	round.record.Reset()
+	roundBuffers.Put(round.record)
 	return round.err
 }
 
@@ -265,8 +276,9 @@ func (j *journal) appendRecord(round *journalRound) error {
 	for _, path := range round.segments {
 		f.segments[path] = true
 	}
-	sealJournalRecord(round.record, f.id)
-	data, end := round.record, f.end+int64(len(round.record))
+	data := round.record.Bytes()
+	sealJournalRecord(data, f.id)
+	end := f.end + int64(len(data))
 	if end > f.size {
 		// A sync that must also record a new file size takes about twice as long, so the file grows in steps.
 		data = append(data, make([]byte, j.fileBytes/journalGrowthSteps)...)

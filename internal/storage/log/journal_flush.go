@@ -25,11 +25,14 @@ func (l *Log) flushThroughJournal() error {
 	l.mu.Unlock()
 
 	size, end := v.active.size, v.EndOffset
-	entry, err := readJournalEntry(member.segment.file, member.name, from, size)
+	buffer := entryBuffers.Get().(*[]byte)
+	entry, err := readJournalEntry(*buffer, member.segment.file, member.name, from, size)
 	v.Release()
 	if err == nil {
+		*buffer = entry
 		err = l.o.journal.commit(member, entry)
 	}
+	entryBuffers.Put(buffer)
 
 	l.mu.borrow()
 	defer l.mu.Unlock()

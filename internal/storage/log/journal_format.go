@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 	"io"
+	"slices"
 )
 
 // A journal file is a sequence of records, one for each sync. All numbers are big-endian.
@@ -83,16 +84,16 @@ func (e journalEntry) appendHeader(dst []byte, size int) []byte {
 // entryOverhead is the size of an entry without its name and data.
 const entryOverhead = 1 + 2 + 8 + 4
 
-// readJournalEntry returns the encoded entry for the bytes [from, to) of a segment.
-func readJournalEntry(file io.ReaderAt, name string, from, to int64) ([]byte, error) {
+// readJournalEntry returns the encoded entry for the bytes [from, to) of a segment. It overwrites buffer if that is large enough.
+func readJournalEntry(buffer []byte, file io.ReaderAt, name string, from, to int64) ([]byte, error) {
 	size := int(to - from + overlapAt(from))
-	entry := make([]byte, 0, entryOverhead+len(name)+size)
+	entry := slices.Grow(buffer[:0], entryOverhead+len(name)+size)
 	entry = journalEntry{kind: entryAppend, segment: name, position: from}.appendHeader(entry, size)
-	data := entry[len(entry):cap(entry)]
+	data := entry[len(entry) : len(entry)+size]
 	if n, err := file.ReadAt(data, from-overlapAt(from)); n < size {
 		return nil, err
 	}
-	return entry[:cap(entry)], nil
+	return entry[:len(entry)+size], nil
 }
 
 // sealJournalRecord fills in the header of a record.
