@@ -168,25 +168,29 @@ func OffsetsAt(
 		})
 }
 
-// OffsetsInGaps returns how many offsets of each partition are in gaps (P20). Markers and aborted records before the first
-// record count too. The number is 0 if it is unknown. missing names the leaders that failed.
-func OffsetsInGaps(ctx context.Context, client *kgo.Client, partitions []PartitionState) (offsets PartitionNumbers, missing error) {
+// OffsetsInGaps returns how many offsets of each partition are in gaps (P20), from the partition's offset in from on, or else
+// from its log start. Markers and aborted records before the first record count too. The number is 0 if it is unknown. missing
+// names the leaders that failed.
+func OffsetsInGaps(
+	ctx context.Context, client *kgo.Client, partitions []PartitionState, from PartitionNumbers,
+) (offsets PartitionNumbers, missing error) {
 	return QueryEachLeader(ctx, "list offsets", partitions,
 		func(ctx context.Context, leader int32, topics map[string][]int32) (PartitionNumbers, error) {
 			var query extension.LagQuery
-			found, atLogStart := PartitionNumbers{}, extension.LagPosition{}
+			found := PartitionNumbers{}
 			for topic, ids := range topics {
 				for _, id := range ids {
-					found[kafka.TopicPartition{Topic: topic, Partition: id}] = 0
-					query.Add(kafka.TopicPartition{Topic: topic, Partition: id}, atLogStart)
+					at := kafka.TopicPartition{Topic: topic, Partition: id}
+					found[at] = 0
+					query.Add(at, extension.LagPosition{Offset: from[at]})
 				}
 			}
 			err := query.Run(func(req *kmsg.ListOffsetsRequest) (kmsg.Response, error) {
 				return client.Broker(int(leader)).Request(ctx, req)
 			})
 			for at := range found {
-				if lag := query.Lag(at, atLogStart, time.Now()); lag.LogStart >= 0 {
-					found[at] = lag.HighWatermark - lag.LogStart - lag.Records
+				if lag := query.Lag(at, extension.LagPosition{Offset: from[at]}, time.Now()); lag.LogStart >= 0 {
+					found[at] = lag.HighWatermark - max(from[at], lag.LogStart) - lag.Records
 				}
 			}
 			return found, err

@@ -40,7 +40,7 @@ func (r *request) ranges(partitions []admin.PartitionState, withSizes bool) (l l
 	mayHaveGaps := slices.DeleteFunc(slices.Clone(partitions), func(p admin.PartitionState) bool {
 		return p.LeaderEpoch == 0 || l.records(p) < extension.MinGap
 	})
-	l.inGaps, _ = admin.OffsetsInGaps(r.ctx, r.client, mayHaveGaps)
+	l.inGaps, _ = admin.OffsetsInGaps(r.ctx, r.client, mayHaveGaps, nil)
 	return l
 }
 

@@ -21,8 +21,8 @@ import (
 // TrimIsFinal tells a user what becomes of trimmed records.
 const TrimIsFinal = "This cannot be undone without a backup: trimmed records have no grace period."
 
-// Trim is the deletion of the oldest records of a topic (KIP-107). Its counts are of offsets, which exceed the records
-// if the topic has transaction markers or has been compacted.
+// Trim is the deletion of the oldest records of a topic (KIP-107). Its counts are of the offsets outside gaps (P20),
+// which exceed the records if the topic has transaction markers or has been compacted.
 type Trim struct {
 	Topic      string          `json:"topic"`
 	TopicID    string          `json:"topicId"`
@@ -42,6 +42,9 @@ type PartitionTrim struct {
 	LogStart      int64 `json:"logStartOffset"`
 	Before        int64 `json:"before"`
 	HighWatermark int64 `json:"highWatermark"`
+	// Records counts what is deleted, and Remaining what is left.
+	Records   int64 `json:"records"`
+	Remaining int64 `json:"remaining"`
 }
 
 // GroupLoss is the number of offsets that a trim deletes before a group has consumed them.
@@ -80,20 +83,57 @@ func PlanTrim(ctx context.Context, client *kgo.Client, selection admin.Selection
 			humanize.Timestamp(before.Value))
 	}
 	for _, at := range partitions {
-		p := PartitionTrim{at.Partition, bounds.Start(at), bounds.Resolve(at, before), bounds.End(at)}
+		p := PartitionTrim{
+			Partition: at.Partition, LogStart: bounds.Start(at), Before: bounds.Resolve(at, before), HighWatermark: bounds.End(at),
+		}
 		// A mistyped offset must not delete everything.
 		if p.Before > p.HighWatermark {
 			return nil, fmt.Errorf("%s: offset %d is beyond the end of %s, which is %d", what, p.Before, at, p.HighWatermark)
 		}
 		if p.Before > p.LogStart {
 			trim.Partitions = append(trim.Partitions, p)
-			trim.Records += p.Before - p.LogStart
 		}
 	}
-	if trim.Records > 0 {
+	if len(trim.Partitions) > 0 {
+		trim.countRecords(ctx, client, topic)
 		trim.findGroups(ctx, client)
 	}
 	return trim, nil
+}
+
+// countRecords leaves out the gaps. After a restore, a partition with 200 records can have a million offsets.
+func (t *Trim) countRecords(ctx context.Context, client *kgo.Client, topic admin.TopicState) {
+	newStarts := admin.PartitionNumbers{}
+	for _, p := range t.Partitions {
+		newStarts[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Before
+	}
+	allGaps, errAll := admin.OffsetsInGaps(ctx, client, topic.Partitions, nil)
+	remainingGaps, errRemaining := admin.OffsetsInGaps(ctx, client, topic.Partitions, newStarts)
+	if errAll != nil || errRemaining != nil {
+		// A preview may overstate a loss, but must never understate it.
+		allGaps, remainingGaps = nil, nil
+	}
+	for i := range t.Partitions {
+		p := &t.Partitions[i]
+		at := kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}
+		deletedGaps := max(0, allGaps[at]-remainingGaps[at])
+		p.Records = max(0, p.Before-p.LogStart-deletedGaps)
+		p.Remaining = max(0, p.HighWatermark-p.Before-remainingGaps[at])
+		t.Records += p.Records
+	}
+}
+
+// unreadBy returns how many of the deleted records a group has not consumed. lag is nil if it has no commit in the partition.
+func (p *PartitionTrim) unreadBy(lag *groups.PartitionLag, isShareGroup bool) int64 {
+	if lag == nil {
+		return p.Records
+	}
+	unread := min(p.Records, p.Before-lag.CommittedOffset)
+	// The lag leaves out the gaps. That of a share group also leaves out acknowledged records, which may be among the remaining.
+	if hasCurrentLag := lag.Lag >= 0 && lag.HighWatermark >= p.HighWatermark; hasCurrentLag && !isShareGroup {
+		unread = min(unread, lag.Lag-p.Remaining)
+	}
+	return max(0, unread)
 }
 
 var errInternalTopic = errors.New("it is an internal topic, which holds the state of the cluster")
@@ -124,10 +164,10 @@ func (t *Trim) findGroups(ctx context.Context, client *kgo.Client) {
 		t.Missing = fmt.Errorf("more groups may lose records: %w", cause)
 	}
 	for _, group := range lags {
-		committed := map[int32]int64{}
+		committed := map[int32]*groups.PartitionLag{}
 		for _, p := range group.Partitions {
 			if p.Topic == t.Topic {
-				committed[p.Partition] = p.CommittedOffset
+				committed[p.Partition] = &p
 			}
 		}
 		if len(committed) == 0 {
@@ -138,8 +178,7 @@ func (t *Trim) findGroups(ctx context.Context, client *kgo.Client) {
 			loss.Type = groups.ShareProtocol
 		}
 		for _, p := range t.Partitions {
-			// A partition without a commit counts as unread.
-			loss.Records += max(0, p.Before-max(p.LogStart, committed[p.Partition]))
+			loss.Records += p.unreadBy(committed[p.Partition], group.Share)
 		}
 		if loss.Records > 0 {
 			t.Groups = append(t.Groups, loss)

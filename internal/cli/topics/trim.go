@@ -52,7 +52,7 @@ offsets of the remaining records stay. The preview names the groups that would l
 						return err
 					}
 				}
-				confirm.NothingToDo = trim.Records == 0
+				confirm.NothingToDo = len(trim.Partitions) == 0
 				if !confirm.Previewing && !confirm.NothingToDo {
 					if err := trim.Execute(ctx, client); err != nil {
 						return err
@@ -77,7 +77,7 @@ func showTrim(e *command.Env, trim *topics.Trim, isPreview bool) error {
 			DryRun bool `json:"dryRun"`
 		}{trim, isPreview})
 	}
-	if trim.Records == 0 {
+	if len(trim.Partitions) == 0 {
 		e.PrintLine("Topic %s has no such records, so there is nothing to delete.", trim.Topic)
 		return nil
 	}
@@ -92,8 +92,7 @@ func showTrim(e *command.Env, trim *topics.Trim, isPreview bool) error {
 	}
 	partitions := command.Table{Header: []string{"  PARTITION", "OLD START", "NEW START", "DELETED", "KEPT"}}
 	for _, p := range trim.Partitions {
-		partitions.Add("  "+humanize.Number(int64(p.Partition)), p.LogStart, p.Before, p.Before-p.LogStart,
-			p.HighWatermark-p.Before)
+		partitions.Add("  "+humanize.Number(int64(p.Partition)), p.LogStart, p.Before, p.Records, p.Remaining)
 	}
 	if err := e.ShowFirstRows(partitions); err != nil {
 		return err

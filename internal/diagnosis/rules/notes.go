@@ -170,6 +170,9 @@ func (s *Snapshot) describeChange(e *events.Event) string {
 	switch {
 	case e.Kind == events.LogStart:
 		return "old records were deleted: " + e.Cause
+	case e.Reason == events.PurgedEarly:
+		return fmt.Sprintf("broker %d has erased its copy of deleted records early, so they can no longer be undeleted from there: %s",
+			e.Node, e.Cause)
 	case e.Reason == events.LogDiverged && s.isMirror(e.Topic):
 		// A failback removes acknowledged records without any election.
 		return fmt.Sprintf("broker %d truncated records of a mirror that its leader or source does not have", e.Node)

@@ -222,3 +222,16 @@ func TestAnEmptyNotificationFilterIsDescribedByItsEffect(t *testing.T) {
 		t.Errorf("got %q, want it to say that notifications include warnings", got)
 	}
 }
+
+func TestAnEarlyEndOfTheGracePeriodIsNoted(t *testing.T) {
+	t.Parallel()
+	s := ordinarySnapshot()
+	s.happened(time.Minute, events.Event{
+		Kind: events.Disk, Reason: events.PurgedEarly, Topic: "old", Node: 2, Cause: "the disk is nearly full",
+	})
+	want := []string{"1m ago, topic old: broker 2 has erased its copy of deleted records early, so they can no longer be " +
+		"undeleted from there: the disk is nearly full"}
+	if notes := Summaries(s.Diagnose().Notes); !slices.Equal(notes, want) {
+		t.Errorf("want the notes %q, got %q", want, notes)
+	}
+}

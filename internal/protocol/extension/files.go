@@ -22,6 +22,7 @@ const (
 	FileFutureMarker       = "copy"
 	FileRemoteMarker       = "remote-tier"
 	FileRemoval            = "compaction-removal"
+	FileInventory          = "segment-inventory"
 	FileDiscardedNote      = "discarded"
 )
 
@@ -84,6 +85,9 @@ func Files() []File {
 			"The offset below which compaction has removed tombstones and markers, the ID of that " +
 				"removal, the offset up to which compaction has relied on records, and the offset from which segments have " +
 				"no gaps between them."},
+		{FileInventory, "partition directory",
+			"The segments of a log with aborted transactions or gaps, and the checksums of their transaction indexes. It may be " +
+				"deleted at any time."},
 		{FileDiscardedNote, "directory of discarded records",
 			"Says which committed records the directory keeps for the grace period, and why. For a topic that can " +
 				"be undeleted, it also has the log's checkpointed offsets."},

@@ -23,17 +23,19 @@ func (a *brokerAPI) recentEvents(r *network.Request, _ call.None) ([]*events.Eve
 		isLoss := e.Kind == events.UncleanElection || e.Kind == events.Truncation
 		// The coordinators trim their own topics all the time.
 		isRoutine := e.Kind == events.LogStart && strings.HasPrefix(e.Topic, "__")
+		// Doctor learns of all other trouble with a disk from the broker's status.
+		isInStatus := e.Kind == events.Disk && e.Reason != events.PurgedEarly
 		// `stele discarded purge` is how an operator closes the matter of all earlier losses.
 		isSettled := isLoss && e.Time.UnixMilli() < purged
 		isAboutCluster := e.Topic == "" && e.Group == ""
 		isPermitted := permitsEvent(r, e) || (isAboutCluster && mayReadAll)
-		return a.Now().Sub(e.Time) > extension.RecentEventTime || isRoutine || isSettled || !isPermitted
+		return a.Now().Sub(e.Time) > extension.RecentEventTime || isRoutine || isInStatus || isSettled || !isPermitted
 	}
 	recent := []*events.Event{}
 	for _, kind := range []events.Kind{
 		events.UncleanElection, events.Truncation, events.LogStart, events.Undelivered, events.ConfigChange, events.Admin,
 		events.Access, events.BrokerChange, events.CommitMovedBack, events.OffsetRemoved, events.Transaction,
-		events.MemberJoined, events.Balancer,
+		events.MemberJoined, events.Balancer, events.Disk,
 	} {
 		ofKind := slices.DeleteFunc(a.Ledger.OfKinds(kind), isOmitted)
 		slices.SortFunc(ofKind, func(a, b *events.Event) int { return b.Time.Compare(a.Time) })

@@ -159,6 +159,11 @@ func (a *attempt) readLinkPoints(img *metadata.Image) (mirrored []extension.Sour
 	a.mirrors = map[kafka.UUID]extension.PointTopic{}
 	for name, link := range img.MirrorLinks().All() {
 		stored := a.o.LinkPoint(name)
+		if stored != nil && stored.NotOffered {
+			// Apache Kafka never says what it had at one instant. The backup would be overdue for as long as the link exists,
+			// so it takes these mirrors as this cluster has them, like any other topic.
+			continue
+		}
 		var used extension.SourcePoint
 		for topic, state := range img.TopicsOf(link) {
 			// A topic that the source no longer has is in none of its points, and no longer changes.

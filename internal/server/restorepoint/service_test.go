@@ -32,6 +32,7 @@ type cluster struct {
 	// image is the brokers' metadata. committed, unless it is nil, is later metadata that only the controller has.
 	image, committed atomic.Pointer[metadata.Image]
 	kafkaController  atomic.Bool
+	linkPoint        atomic.Pointer[extension.StoredPoint] // of every link
 	// delays has, by extension.PointAction, how long that step is on its way to broker 2.
 	delays sync.Map
 }
@@ -51,8 +52,9 @@ func run(t *testing.T, test func(*testing.T, *cluster)) {
 			c.services[id] = New(Options{
 				BrokerID: id, Replicas: c.Broker(id).Replicas, Tier: c.Broker(id).Tier, Image: c.image.Load,
 				CurrentImage: c.currentImage, Send: c.send, IntervalWithoutBackup: interval,
-				Now:    func() time.Time { return time.Now().Add(time.Duration(id-1) * time.Minute) },
-				Logger: slog.New(slog.NewTextHandler(c.Broker(id).Logs, nil)),
+				LinkPoint: func(string) *extension.StoredPoint { return c.linkPoint.Load() },
+				Now:       func() time.Time { return time.Now().Add(time.Duration(id-1) * time.Minute) },
+				Logger:    slog.New(slog.NewTextHandler(c.Broker(id).Logs, nil)),
 			})
 		}
 		var running sync.WaitGroup
@@ -402,5 +404,23 @@ func TestAttemptCannotHoldTwiceOrWithoutPreparation(t *testing.T) {
 		if got, want := fmt.Sprint(accepted), "[false true false true false false true]"; got != want || c.write("u") > 0 {
 			t.Errorf("the accepted steps are %s, want %s and no hold afterwards", got, want)
 		}
+	})
+}
+
+func TestAMirrorIsExactWithoutAPointOfItsLinkOnlyIfTheSourceOffersNone(t *testing.T) {
+	run(t, func(_ *testing.T, c *cluster) {
+		link := &metadata.MirrorLink{Name: "old", State: extension.MirrorFollowing, SourceClusterID: "source"}
+		mirror := &metadata.MirroredTopic{ID: tiertest.TopicID("u"), Link: "old", SourceClusterID: "source", State: extension.MirrorFollowing}
+		c.commitUnnoticed(link.Record())
+		c.image.Store(c.committed.Load())
+		c.commitUnnoticed(mirror.Record())
+		c.image.Store(c.committed.Load())
+		c.write("t")
+		tiertest.Settle(2 * interval)
+		c.expectLatest("t=1 u~0")
+
+		c.linkPoint.Store(&extension.StoredPoint{Absent: "the source is Apache Kafka", NotOffered: true})
+		tiertest.Settle(2 * interval)
+		c.expectLatest("t=1 u=0")
 	})
 }

@@ -202,8 +202,8 @@ type salvage struct {
 	bases, snapshots  []int64 // offsets in the file names
 	logStart, flushed int64   // the checkpointed log start offset and recovery point, or 0
 	cleanedTo         int64
-	highWatermark     int64   // as checkpointed
-	contiguousFrom    int64   // see segment.ClosedLog.ContiguousFrom
+	highWatermark     int64 // as checkpointed
+	knownGaps         segment.KnownGaps
 	missing           []int64 // see segment.MissingFiles; they are among bases
 	epochs            leaderepoch.Cache
 	// The transaction indexes and the newest flushed snapshot were written from intact batches.
@@ -314,7 +314,7 @@ func (s *salvage) addMissingFiles(names []string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.contiguousFrom = closed.ContiguousFrom(s.fs, s.dir, names)
+	s.knownGaps = closed.KnownGaps(s.fs, s.dir, names)
 	s.missing = slices.DeleteFunc(missingFiles(closed, names), func(base int64) bool { return base >= s.flushed })
 	for _, base := range s.missing {
 		names = append(names, segment.LogName(base))
@@ -449,7 +449,7 @@ func (s *salvage) endsEarly(i int, size int64) bool {
 		return true
 	}
 	extent := segment.SealedExtent{Base: s.bases[i], Size: size, End: s.next, Next: s.bases[i+1]}
-	return extent.LacksBatches(s.fs, s.dir, s.logStart, s.contiguousFrom)
+	return extent.LacksBatches(s.fs, s.dir, s.logStart, s.knownGaps)
 }
 
 // checkOrder returns segment.ErrTorn if the base offset or leader epoch of b, which its CRC does not cover, is damaged.

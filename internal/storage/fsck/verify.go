@@ -69,7 +69,7 @@ func verify(fsys vfs.FS, dir string, isKnownClosed bool) (Report, error) {
 		return Report{}, err
 	}
 	v.logStart = max(closed.LogStart, 0)
-	v.contiguousFrom = closed.ContiguousFrom(fsys, dir, names)
+	v.knownGaps = closed.KnownGaps(fsys, dir, names)
 	v.missing = missingFiles(closed, names)
 	for _, base := range v.missing {
 		v.found(segment.LogName(base), base, "the segment file is missing")
@@ -117,13 +117,13 @@ type verifier struct {
 	seen       leaderepoch.Cache // derived from the batches
 	batches    int
 	// gaps is set if offsets are missing, as after compaction.
-	gaps           bool
-	contiguousFrom int64                // see segment.ClosedLog.ContiguousFrom
-	missing        []int64              // see segment.MissingFiles
-	previous       segment.SealedExtent // the last segment that was read to its end; its next is not known yet
-	producers      producer.Table       // derived from the batches
-	snapshots      []int64              // offsets of the snapshots still to check
-	unclosedBase   int64                // base of the active segment if the log was not closed, or else -1
+	gaps         bool
+	knownGaps    segment.KnownGaps
+	missing      []int64              // see segment.MissingFiles
+	previous     segment.SealedExtent // the last segment that was read to its end; its next is not known yet
+	producers    producer.Table       // derived from the batches
+	snapshots    []int64              // offsets of the snapshots still to check
+	unclosedBase int64                // base of the active segment if the log was not closed, or else -1
 }
 
 func (v *verifier) report() Report {
@@ -222,7 +222,7 @@ func (v *verifier) checkGap(next int64) {
 	gap := v.previous
 	gap.Next = next
 	reported := slices.Contains(v.missing, gap.End)
-	if v.segments > 1 && !reported && gap.LacksBatches(v.fs, v.dir, v.logStart, v.contiguousFrom) {
+	if v.segments > 1 && !reported && gap.LacksBatches(v.fs, v.dir, v.logStart, v.knownGaps) {
 		v.found(segment.LogName(gap.Base), gap.End, "%s", segment.DescribeGap(gap.End, next))
 	}
 }

@@ -632,6 +632,7 @@ func (l *Log) replaceSegments(at int, old, cleaned []*logSegment) error {
 		return l.offline("swap", err)
 	}
 	vfs.Failpoint("swap-done")
+	l.saveInventory()
 	// The files have their final names, by which the file cache can reopen them.
 	for _, s := range cleaned {
 		unpinFile(s.file)

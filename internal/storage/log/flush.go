@@ -74,6 +74,10 @@ func (l *Log) flushView(upTo func(*View) int64) error {
 	}
 	l.durable.raiseRecoveryPoint(target)
 	l.acknowledgeBelow(target)
+	// The next Open will not scan the segments that this flush has passed, but trust their indexes.
+	if hasNewSegments := l.inventory.of != l.list; hasNewSegments && !l.closed {
+		l.saveInventory()
+	}
 	return nil
 }
 
@@ -300,6 +304,9 @@ func (l *Log) Close() error {
 		err = l.offline("close", err)
 	default:
 		err = l.closeClean()
+	}
+	if err == nil {
+		l.saveInventory()
 	}
 	l.closeFiles()
 	return err

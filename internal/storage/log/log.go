@@ -172,6 +172,7 @@ type Log struct {
 	epochs     leaderEpochs
 	producers  producerTracker
 	compaction compactionState
+	inventory  inventoryState
 	retention  retentionState
 	remote     remoteUse
 	opened     openedState

@@ -53,7 +53,8 @@ func (d *loader) replaceMissingFiles() error {
 		l.opened.names = append(l.opened.names, segment.LogName(base))
 	}
 	slices.Sort(l.opened.names)
-	d.contiguousFrom = l.o.closedLog().ContiguousFrom(l.o.FS, l.o.Dir, l.opened.names)
+	l.inventory.saved = segment.ReadInventory(l.o.FS, l.o.Dir, l.opened.names)
+	d.knownGaps = l.o.closedLog().KnownGaps(l.o.FS, l.o.Dir, l.opened.names)
 	return nil
 }
 
@@ -146,7 +147,7 @@ func dropEpochsIfFull(fsys vfs.FS, path string, err error) error {
 // loaded, and next is the base offset of the following segment.
 func (d *loader) markIfMissing(i int, next int64) bool {
 	if !d.lacksBatches(i, next) {
-		if d.states[i].end < next && next <= d.contiguousFrom {
+		if d.states[i].end < next && next <= d.knownGaps.ContiguousFrom {
 			d.lastAcceptedGap = max(d.lastAcceptedGap, next)
 		}
 		return false
@@ -165,7 +166,7 @@ func (d *loader) lacksBatches(i int, next int64) bool {
 		return true // the whole file was gone
 	}
 	extent := segment.SealedExtent{Base: seg.base, Size: st.size, End: st.end, Next: next}
-	return extent.LacksBatches(l.o.FS, l.o.Dir, l.o.LogStart, d.contiguousFrom)
+	return extent.LacksBatches(l.o.FS, l.o.Dir, l.o.LogStart, d.knownGaps)
 }
 
 // markMissing records the offsets between the last batch of segment i and next as damage.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
@@ -178,29 +179,61 @@ func TestEpochThatBeganInAMissingSegmentIsRestoredFromAPeer(t *testing.T) {
 	}
 }
 
-func TestDamagedIndexOfAbortedTransactionsIsRebuilt(t *testing.T) {
+func TestDamagedIndexOfAbortedTransactionsIsRebuiltBeforeTheFirstRead(t *testing.T) {
 	t.Parallel()
 	otherProducer := index.FormatTxnEntries([]index.TxnEntry{{ProducerID: 9, LastOffset: 2, LastStableOffset: 3}})
-	for name, content := range map[string][]byte{"emptied, at the start": nil, "changed, by the scrub": otherProducer} {
-		t.Run(name, func(t *testing.T) {
-			intact, x := fourSegments(t), fourSegments(t).close()
-			x.put(segment.TxnIndexName(2), content)
-			x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 4, 4 })
-			if strings.HasSuffix(name, "scrub") {
-				if _, err := x.log.Scrub(2, func(int) error { return nil }); err != nil {
-					t.Fatal(err)
+	laterStart := index.FormatTxnEntries([]index.TxnEntry{{ProducerID: 1, FirstOffset: 1, LastOffset: 2, LastStableOffset: 3}})
+	for name, content := range map[string][]byte{"emptied": nil, "another producer": otherProducer, "a later start": laterStart} {
+		for _, isClean := range []bool{true, false} {
+			t.Run(fmt.Sprint(name, ", clean shutdown: ", isClean), func(t *testing.T) {
+				intact, x := fourSegments(t), fourSegments(t)
+				succeed(t, x.log.Flush())
+				if isClean {
+					x.close()
 				}
+				x.put(segment.TxnIndexName(2), content)
+				x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = isClean, 0, 4, 4 })
+				if got, want := x.aborted(), intact.aborted(); !slices.Equal(got, want) {
+					t.Errorf("the aborted transactions are %v, want %v", got, want)
+				}
+				expect(t, "the number of EventRebuilt", x.count(EventRebuilt), 1)
+			})
+		}
+	}
+}
+
+func TestASegmentThatIsRemovedAmongKafkasGapsIsDamage(t *testing.T) {
+	t.Parallel()
+	x := oneSegmentEach(t, 0, 0, 0, 0, 0).close()
+	x.cfg.Cleanup = CleanupCompact
+	removeSegment := func(base int64) {
+		for _, name := range cleanedFiles(base) {
+			if x.exists(name) {
+				x.remove(name)
 			}
-			expect(t, "the number of EventRebuilt", x.count(EventRebuilt), 1)
-			if got, want := x.aborted(), intact.aborted(); !slices.Equal(got, want) {
-				t.Errorf("the aborted transactions are %v, want %v", got, want)
-			}
-		})
+		}
+	}
+	cleanedTo := func(offset int64) func(*Options) {
+		return func(o *Options) {
+			o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark, o.CleanedTo = true, 0, 5, 5, offset
+		}
+	}
+	removeSegment(2) // as Kafka's cleaner does
+	expect(t, "the damage after Kafka's compaction", len(x.open(cleanedTo(3)).log.Damaged()), 0)
+	x.close()
+	removeSegment(3)
+	expect(t, "the damage after Kafka has run and compacted again", len(x.open(cleanedTo(4)).log.Damaged()), 0)
+	x.close()
+	removeSegment(1)
+	x.open(cleanedTo(4)).close().open(cleanedTo(4)) // the evidence must outlast a restart
+	if damaged := x.log.Damaged(); len(damaged) != 1 || damaged[0].From != 1 {
+		t.Errorf("the damage is %+v, want offset 1 to be missing", damaged)
 	}
 }
 
 // abortedReplacement returns a compacted log with one batch per segment. Producer 1 commits a value of key k at offset 0, and
-// aborts another at offset 2, with the marker at offset 3. The index of that segment is replaced by entries.
+// aborts another at offset 2, with the marker at offset 3. The index of that segment is replaced by entries, as if
+// that had happened while Apache Kafka had the log.
 func abortedReplacement(t *testing.T, entries ...index.TxnEntry) *tester {
 	x := newTester(t, compact(Config{SegmentBytes: 100})).open()
 	for sequence, commit := range []bool{true, false} {
@@ -210,6 +243,7 @@ func abortedReplacement(t *testing.T, entries ...index.TxnEntry) *tester {
 	}
 	x.append(exactlyKeyed(100, ts0, "other"))
 	x.close().put(segment.TxnIndexName(3), index.FormatTxnEntries(entries))
+	x.remove(extension.FileInventory)
 	return x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 5, 5 })
 }
 

@@ -94,6 +94,7 @@ func open(o Options, scanFrom int64) (*Log, error) {
 		ld.closeFiles()
 		return nil, err
 	}
+	l.saveInventory()
 	return l, nil
 }
 
@@ -114,8 +115,8 @@ type loader struct {
 	rebuildEpochs bool
 	checkpoint    leaderepoch.Cache // as it was read; the scan changes the log's copy
 	// replaced has the base offsets of the empty files that stand for missing ones.
-	replaced       []int64
-	contiguousFrom int64 // see segment.ClosedLog.ContiguousFrom
+	replaced  []int64
+	knownGaps segment.KnownGaps
 	// lastAcceptedGap is the end of the last gap between two segments that was attributed to compaction, or 0.
 	lastAcceptedGap int64
 

@@ -133,6 +133,10 @@ func (d *loader) classifySegment(i int, next int64) (_ segmentCondition, faults 
 	if err != nil {
 		return 0, faults, err
 	}
+	if faults.txns == nil {
+		// Otherwise read_committed would return aborted records, and compaction would keep them instead of committed ones.
+		faults.txns = d.l.inventory.saved.CheckTxnIndex(seg.base, st.size, index.FormatTxnEntries(st.txns))
+	}
 	faults.offsetsOrTimes, err = d.l.readIndexes(seg.base, st)
 	if err != nil {
 		return 0, faults, err

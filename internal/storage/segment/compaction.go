@@ -65,11 +65,19 @@ func (l ClosedLog) MayBeCompacted(names []string) bool {
 	return history.Compaction{Enabled: l.Compacts, HasFile: hasFile, To: l.CleanedTo}.MayHaveGaps(0)
 }
 
-// ContiguousFrom returns the offset from which a gap between two segments of the log in dir is a loss. The result is
-// math.MaxInt64 if compaction by Apache Kafka could explain any gap. names are the files of dir.
-func (l ClosedLog) ContiguousFrom(fsys vfs.FS, dir string, names []string) int64 {
+// KnownGaps tells the gaps between a log's segments that compaction has left from those of lost segments.
+type KnownGaps struct {
+	// ContiguousFrom is the offset from which every gap is a loss. It is math.MaxInt64 if compaction by Apache Kafka could
+	// explain any gap.
+	ContiguousFrom int64
+	// inventory has the segments below that offset. It is empty if Kafka may have changed them since.
+	inventory Inventory
+}
+
+// KnownGaps reads what the files of the log in dir say about its gaps. names are the files of dir.
+func (l ClosedLog) KnownGaps(fsys vfs.FS, dir string, names []string) KnownGaps {
 	if !l.MayBeCompacted(names) {
-		return 0
+		return KnownGaps{}
 	}
 	stored, err := ReadCompaction(fsys, dir)
 	// Kafka ignores the file, which is therefore out of date after a migration to Kafka and back. Unlike Kafka, Stele
@@ -77,11 +85,15 @@ func (l ClosedLog) ContiguousFrom(fsys vfs.FS, dir string, names []string) int64
 	closedByKafka := l.Clean && l.LogStart < 0
 	isUnreadable := err != nil && !errors.Is(err, fs.ErrNotExist)
 	if l.TakenOver || closedByKafka || isUnreadable {
-		return math.MaxInt64
+		return KnownGaps{ContiguousFrom: math.MaxInt64}
 	}
+	gaps := KnownGaps{ContiguousFrom: stored.ContiguousFrom, inventory: ReadInventory(fsys, dir, names)}
 	// Stele raises ReliedTo before the cleaner checkpoint.
 	if cleanedByKafka := l.CleanedTo > stored.ReliedTo; cleanedByKafka {
-		return max(stored.ContiguousFrom, l.CleanedTo)
+		gaps.ContiguousFrom = max(gaps.ContiguousFrom, l.CleanedTo)
+		if cleanedSinceInventory := l.CleanedTo != gaps.inventory.CleanedTo; cleanedSinceInventory {
+			gaps.inventory = Inventory{}
+		}
 	}
-	return stored.ContiguousFrom
+	return gaps
 }

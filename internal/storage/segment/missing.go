@@ -83,15 +83,15 @@ type SealedExtent struct {
 
 // LacksBatches reports whether the offsets between the segment's last batch and the next segment were lost. Appends
 // never leave such a gap, not even on a follower that copies a compacted log; see nextBase in package log. Neither
-// does the cleaner. contiguousFrom is the result of ClosedLog.ContiguousFrom.
-func (s SealedExtent) LacksBatches(fsys vfs.FS, dir string, logStart, contiguousFrom int64) bool {
+// does the cleaner.
+func (s SealedExtent) LacksBatches(fsys vfs.FS, dir string, logStart int64, known KnownGaps) bool {
 	switch {
 	case s.Next <= max(s.End, logStart):
 		// There is no gap, or only among deleted records.
 		return false
 	case s.Next-s.Base > math.MaxInt32:
 		return false // the next batch was too far from the base offset to be appended to this segment
-	case s.Next > contiguousFrom:
+	case s.Next > known.ContiguousFrom, known.inventory.listsSegmentAfter(s):
 		return true
 	}
 	// Kafka's cleaner can remove any batches, but then it also replaces the indexes.

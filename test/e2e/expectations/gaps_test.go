@@ -283,7 +283,13 @@ func TestALossAcrossAGapCountsOnlyRecords(t *testing.T) {
 		c.Commit("billing", ledger, 0)
 		electUncleanly(c, func() {})
 		last := writeLedger(c.Trio, "new", 3)
-		_, err := c.Admin.DeleteRecords(t.Context(), kadm.Offsets{ledger: {0: {Topic: ledger, At: last.Offset}}})
+		trim, err := topics.PlanTrim(t.Context(), c.Client, admin.Selection{Topic: ledger, Partitions: []int32{0}},
+			admin.Position{Kind: admin.FromOffset, Value: last.Offset})
+		c.Must(err)
+		if trim.Records != 12 || trim.Partitions[0].Remaining != 1 || len(trim.Groups) != 1 || trim.Groups[0].Records != 12 {
+			t.Errorf("the preview of a trim is %+v, want billing to lose all 12 deleted records, and 1 to remain", trim)
+		}
+		_, err = c.Admin.DeleteRecords(t.Context(), kadm.Offsets{ledger: {0: {Topic: ledger, At: last.Offset}}})
 		c.Must(err)
 		found := strings.Join(rules.Summaries(c.doctor().Findings), "; ")
 		if want := "group billing has lost 12 records"; !strings.Contains(found, want) {
