@@ -17,7 +17,7 @@ import (
 const publishedRun = "docs/reference/performance.json"
 
 // publishedRows selects the rows of that run. All rows would take several hours.
-const publishedRows = `^(start: empty|memory|bulk: franz-go|plain|synced|sustained|groups: 50,000)|` +
+const publishedRows = `^(production|small|start: empty|memory|bulk: franz-go|plain|synced|sustained|groups: 50,000)|` +
 	`^growth: (1000 partitions with three|15000 connections)|^replicated: (a new replica|kill -9)|` +
 	`^tiered: sequential read from S3|^backup: (latency|restore of)`
 
@@ -26,18 +26,25 @@ type headline struct{ label, row, figure string }
 
 // readmeFigures are the few figures that a newcomer reads.
 var readmeFigures = []headline{
-	{"Empty directory to first acknowledged write, ms", "start: empty directory", "start"},
-	{"Idle memory, MB", "memory:", "idle"},
-	{"Produce with three replicas, MB/s", "plain: one growing topic", "rate"},
-	{"Produce with three replicas, CPU s/GB", "plain: one growing topic", "cpu"},
-	{"Produce to one node, only Stele syncing, MB/s", "synced: bulk", "rate"},
-	{"Consume, MB/s", "bulk: franz-go, consume", "rate"},
+	{"Production cluster, Java's producer, MB/s", "production: Java", "rate"},
+	{"Production cluster, Java's producer, CPU s/GB", "production: Java", "cpu"},
+	{"Production cluster, librdkafka's producer, MB/s", "production: librdkafka", "rate"},
+	{"Production cluster, librdkafka's producer, CPU s/GB", "production: librdkafka", "cpu"},
+	{"Production cluster, franz-go's producer, MB/s", "production: franz-go", "rate"},
+	{"Production cluster, franz-go's producer, CPU s/GB", "production: franz-go", "cpu"},
+	{"Consume from one node, MB/s", "bulk: franz-go, consume", "rate"},
 	{"Produce p99 at 50 MB/s with compaction and cold reads, ms", "sustained:", "p99"},
 	{"Longest write while a killed leader is replaced, ms", "replicated: kill -9", "longest"},
+	{"Idle memory, MB", "memory:", "idle"},
+	{"Empty directory to first acknowledged write, ms", "start: empty directory", "start"},
 }
 
 // chartFigures are those of the chart on the page about performance.
 var chartFigures = []headline{
+	{"Production cluster, Java's producer, MB/s", "production: Java", "rate"},
+	{"Production cluster, Java's producer, CPU s/GB", "production: Java", "cpu"},
+	{"Production cluster, librdkafka's producer, MB/s", "production: librdkafka", "rate"},
+	{"Production cluster, librdkafka's producer, CPU s/GB", "production: librdkafka", "cpu"},
 	{"Empty directory to first acknowledged write, ms", "start: empty directory", "start"},
 	{"Idle memory, MB", "memory:", "idle"},
 	{"Memory per idle connection, KB", "growth: 15000 connections", "each"},

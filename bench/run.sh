@@ -7,7 +7,8 @@
 # SYNC_DELAY_MS=2 adds that time to each of Stele's syncs, as on a cloud volume; it needs strace.
 # SLOW_VOLUME=DIR adds a row on that directory's volume, which must be limited to 100 IOPS and 4 MB/s.
 #
-# Needs kcat, and a JDK and Maven for Apache Kafka (test/harness/reference/kafka.sh brings its jars). Kafka runs with the JVM
+# Needs kcat, with librdkafka 2.6.1 or later, because Kafka 4 rejects the SCRAM logins of earlier releases. Also needs
+# a JDK and Maven for Apache Kafka (test/harness/reference/kafka.sh brings its jars). Kafka runs with the JVM
 # flags of its own start script. docs/reference/performance.md says what is measured, and how.
 set -euo pipefail
 

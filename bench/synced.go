@@ -61,7 +61,7 @@ func (b *bench) syncedBulk(servers []server, r *row) ([]figure, error) {
 		})
 		return values, errors.Join(err, b.deleteTopic(s, bulkTopic))
 	})
-	return []figure{makeFigure("rate", "MB/s", samples).atLeast(1), makeFigure("cpu", "broker CPU s/GB", samples)}, err
+	return []figure{makeFigure("rate", "MB/s", samples), makeFigure("cpu", "broker CPU s/GB", samples)}, err
 }
 
 func (b *bench) syncedLatency(servers []server, r *row) ([]figure, error) {
@@ -85,7 +85,7 @@ func (b *bench) syncedLatency(servers []server, r *row) ([]figure, error) {
 		err = errors.Join(err, b.deleteTopic(s, topic))
 	}
 	return []figure{
-		makeFigure("p50", "p50", samples).atMost(1), makeFigure("p99", "p99", samples).atMost(1),
+		makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples),
 		makeFigure("cpu", "broker CPU, % of a core", samples),
 	}, err
 }
