@@ -1,14 +1,16 @@
 """Keeps registering new versions in all three formats, each with a reference, and reads a record of each version back.
 
-Usage: evolving.py CLIENT_DIRECTORY [ROUNDS]
+Usage: evolving.py CLIENT_DIRECTORY
 
-It connects with the files of stele apply, prints a line after each round, and exits at the first error.
+It connects with the files of stele apply, and uses the topics python-avro, python-protobuf and python-json. It prints a line after each
+round, and exits at the first error.
 """
 
 import itertools
 import json
 import os
 import sys
+import time
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient, header_schema_id_serializer
@@ -50,7 +52,9 @@ def json_schema(version, conf):
 def protobuf(version, conf):
     field = descriptor_pb2.FieldDescriptorProto
     money = descriptor_pb2.FileDescriptorProto(name="shop/money.proto", package="shop", syntax="proto3")
-    money.message_type.add(name="Money").field.add(name="cents", number=1, type=field.TYPE_INT64, label=field.LABEL_OPTIONAL)
+    fields = money.message_type.add(name="Money").field
+    fields.add(name="cents", number=1, type=field.TYPE_INT64, label=field.LABEL_OPTIONAL)
+    fields.add(name="currency_code", number=2, type=field.TYPE_STRING, label=field.LABEL_OPTIONAL)
     order = descriptor_pb2.FileDescriptorProto(name="order.proto", package="shop", syntax="proto3", dependency=[money.name])
     order.message_type.add(name="Order").field.add(
         name="total", number=version, type=field.TYPE_MESSAGE, type_name=".shop.Money", label=field.LABEL_OPTIONAL)
@@ -64,9 +68,8 @@ def protobuf(version, conf):
 
 kafka = {**settings("librdkafka.properties"), "log_level": "0"}
 producer, consumer = Producer(kafka), Consumer({**kafka, "enable.auto.commit": False})
-rounds = int(sys.argv[2]) if len(sys.argv) > 2 else None
-for version in itertools.islice(itertools.count(1), rounds):
-    for topic, make in ("avro", avro), ("protobuf", protobuf), ("json", json_schema):
+for version in itertools.count(1):
+    for topic, make in ("python-avro", avro), ("python-protobuf", protobuf), ("python-json", json_schema):
         in_header = {"schema.id.serializer": header_schema_id_serializer} if version % 2 == 0 else {}
         serializer, deserializer, value = make(version, in_header)
         context = SerializationContext(topic, MessageField.VALUE, [])
@@ -81,4 +84,4 @@ for version in itertools.islice(itertools.count(1), rounds):
         got = deserializer(record.value(), SerializationContext(topic, MessageField.VALUE, record.headers()))
         assert got == value, f"{topic}: read {got}, want {value}"
     print(f"version {version} was read back", flush=True)
-consumer.close()
+    time.sleep(1)
