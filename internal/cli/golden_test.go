@@ -28,7 +28,6 @@ import (
 // withoutGoldenFile gives the reason for each command, or group of commands, that has no golden file.
 var withoutGoldenFile = map[string]string{
 	"doctor acknowledge":  "prints one sentence and the findings, and needs a cluster that has some",
-	"schema":              "see TestSchemaCommandsShowChangeAndImportVersions",
 	"group explain":       "has its own golden files",
 	"serve":               "prints a log",
 	"dev":                 "is interactive, and runs processes; test/e2e/node checks its output",
@@ -179,6 +178,7 @@ func recordSession(t *testing.T, all *transcript.Files) {
 	s.recordSecurity()
 	s.recordNotifications()
 	s.recordApply()
+	s.recordSchemas()
 
 	s.flags = nil
 	s.record("profile create prod --bootstrap-server kafka.example.com:9092")
@@ -200,6 +200,26 @@ func (s *session) recordApply() {
 	s.record("apply DIR/cluster.yaml --check --output json")
 	s.record("status")
 	s.record("status shop")
+}
+
+func (s *session) recordSchemas() {
+	source, target := startRegistry(s.t), startRegistry(s.t)
+	writeFiles(s.t, s.dir, map[string]string{"order.avsc": orderSchema(""), "new.avsc": orderSchema(`,{"name":"count","type":"int","default":1}`)})
+	s.flags = []string{"--bootstrap-server=" + source.Addr("PLAINTEXT").String()}
+	s.record("schema list")
+	s.record("schema register orders-value DIR/order.avsc")
+	s.record("schema check orders-value DIR/new.avsc")
+	s.record("schema register orders-value DIR/new.avsc --output json")
+	s.record("schema list orders-value")
+	s.record("schema show id:1")
+	const compare = "schema compare orders-value"
+	s.all.Add(s.t, compare, "a single node", s.run(compare)) // normalize would take the indentation for columns
+	s.record("schema level orders-value --set full")
+	s.record("schema delete orders-value@1 --yes")
+
+	s.flags = []string{"--bootstrap-server=" + target.Addr("PLAINTEXT").String()}
+	s.record("schema import " + source.RegistryURL())
+	s.record("schema list --output json")
 }
 
 func (s *session) recordNotifications() {

@@ -51,28 +51,14 @@ func TestRecordToolsUseTheBuiltInRegistryWithoutAFlag(t *testing.T) {
 	stele(0, "", "consume orders --stop-at-end", `{"item":"teapot"}`)
 	stele(0, "", `find orders --where .item=="teapot"`, "teapot")
 
+	stele(1, "", "schema show orders", "not found", "stele schema list")
+	stele(0, "", "topic create checked --config schema.id.validation=value")
+	stele(1, "text", "produce checked", "INVALID_RECORD", "--value-schema latest")
+
 	// The header has the byte 0 and the ID 1, and the value is the Avro string "cup".
 	stele(0, `{"valueBase64":"BmN1cA==","headers":[{"key":"__value_schema_id","valueBase64":"AAAAAAE="}]}`, "produce orders --format json")
 	stele(0, "", `find orders --where .item=="cup"`, `{"item":"cup"}`)
 	stele(0, "", "consume orders --stop-at-end --format json", `"value":{"item":"cup"}`)
-}
-
-func TestSchemaCommandsShowChangeAndImportVersions(t *testing.T) {
-	t.Parallel()
-	dir, source := t.TempDir(), startRegistry(t)
-	stele, atTarget := inDir(t, source, dir), inDir(t, startRegistry(t), dir)
-	writeFiles(t, dir, map[string]string{"order.avsc": orderSchema(""), "new.avsc": orderSchema(`,{"name":"count","type":"int","default":1}`)})
-	stele(0, "", "schema list", "There is no subject")
-	stele(0, "", "schema register orders-value DIR/order.avsc", "is version 1 of the subject orders-value, with the ID 1.")
-	stele(0, "", "schema check orders-value DIR/new.avsc", "can become the next version")
-	stele(0, "", "schema register orders-value DIR/new.avsc", "is version 2")
-	stele(0, "", "schema list", "orders-value", "AVRO")
-	stele(0, "", "schema show id:1", "Version 1 of the subject orders-value has the ID 1.", `"name": "item"`)
-	stele(0, "", "schema compare orders-value", `+      "name": "count",`)
-	stele(0, "", "schema level orders-value --set full", "The compatibility level of the subject orders-value is FULL.")
-	stele(0, "", "schema delete orders-value@1 --yes", "Deleted version 1")
-	atTarget(0, "", "schema import "+source.RegistryURL(), "has the 2 versions")
-	atTarget(0, "", "schema list orders-value --output json", `"id": 2`)
 }
 
 func TestCommandsSayHowToTurnTheRegistryOn(t *testing.T) {
@@ -86,7 +72,7 @@ func TestApplyRegistersSchemasAndWritesTheRegistryIntoClientFiles(t *testing.T) 
 	dir, n := t.TempDir(), startRegistry(t)
 	stele := inDir(t, n, dir)
 	bill := func(fields string) string {
-		return "syntax = \"proto3\";\nimport \"money.proto\";\nmessage Bill { " + fields + " }"
+		return "syntax = 'proto3'; import 'money.proto';\n/*\nimport \"unused.proto\";\n*/ message Bill { " + fields + " }"
 	}
 	writeFiles(t, dir, map[string]string{
 		"money.proto": `syntax = "proto3"; message Money { int64 cents = 1; }`, "bill.proto": bill("Money total = 1;"),
@@ -98,7 +84,8 @@ schemas:
   bills-value: {file: bill.proto, compatibility: full}
 `,
 	})
-	stele(0, "", "apply DIR/cluster.yaml", "+ schema money.proto", "+ schema bills-value: bill.proto", "~ compatibility of bills-value: FULL")
+	stele(0, "", "apply DIR/cluster.yaml", "+ schema money.proto", "+ schema bills-value: bill.proto", "~ compatibility of bills-value: FULL",
+		"schema-registry.properties")
 	stele(0, "", "apply DIR/cluster.yaml --check --prune", "matches")
 	for name, want := range map[string]string{"java.properties": "schema.registry.url=http", "schema-registry.properties": "url=" + n.RegistryURL()} {
 		text, err := os.ReadFile(filepath.Join(dir, "clients", "shop", name))

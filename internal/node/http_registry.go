@@ -63,7 +63,7 @@ func (h *httpPart) startRegistry() error {
 	large := make(chan struct{}, maxLargeRegistryRequests)
 	serve := func(w http.ResponseWriter, r *http.Request) {
 		resp := h.serveRegistry(w, r, large)
-		w.Header().Set("Content-Type", registryContentType)
+		w.Header().Set("Content-Type", registryContentTypeFor(r))
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		// After a switchover, the next connection may reach the cluster that accepts the request.
 		if resp.Status >= http.StatusUnprocessableEntity {
@@ -77,6 +77,14 @@ func (h *httpPart) startRegistry() error {
 	h.registryEndpoint, err = metrics.Start(bound, address, http.HandlerFunc(serve))
 	h.stopWithNode(h.registryEndpoint)
 	return err
+}
+
+// registryContentTypeFor returns the plain type for a generic HTTP client, which may have no decoder for any other.
+func registryContentTypeFor(r *http.Request) string {
+	if accepted := r.Header.Get("Accept"); strings.Contains(accepted, "application/json") && !strings.Contains(accepted, registryContentType) {
+		return "application/json"
+	}
+	return registryContentType
 }
 
 func registryFailure(status int, message string) extension.RegistryResponse {

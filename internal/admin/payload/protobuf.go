@@ -13,10 +13,13 @@ import (
 	"unicode"
 
 	"github.com/bufbuild/protocompile"
+	"github.com/bufbuild/protocompile/parser"
+	"github.com/bufbuild/protocompile/reporter"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/dynamicpb"
 	"google.golang.org/protobuf/types/known/emptypb"
 )
@@ -52,8 +55,10 @@ func compileProtobuf(ctx context.Context, root source, open opener, l *limits) (
 			}
 			return protocompile.SearchResult{}, err
 		}
-		text = mapEntryOption().ReplaceAllString(text, "")
-		return protocompile.SearchResult{Source: strings.NewReader(text)}, checkNames(text, l.protobufName)
+		if err := checkNames(text, l.protobufName); err != nil {
+			return protocompile.SearchResult{}, err
+		}
+		return ParseWithoutCustomOptions(name, mapEntryOption().ReplaceAllString(text, ""))
 	}
 	compiler := protocompile.Compiler{
 		MaxParallelism: 1, Resolver: protocompile.WithStandardImports(protocompile.ResolverFunc(find)),
@@ -71,6 +76,44 @@ func compileProtobuf(ctx context.Context, root source, open opener, l *limits) (
 		c.hasOnlyProto3 = c.hasOnlyProto3 && file.Syntax() == protoreflect.Proto3
 	}
 	return c, nil
+}
+
+// ParseWithoutCustomOptions parses a .proto file, and removes the options whose names are in parentheses. They have no effect on the
+// bytes of a record, and registries accept them even if no import defines them.
+func ParseWithoutCustomOptions(name, text string) (none protocompile.SearchResult, err error) {
+	handler := reporter.NewHandler(nil)
+	tree, err := parser.Parse(name, strings.NewReader(text), handler)
+	if err != nil {
+		return none, err
+	}
+	parsed, err := parser.ResultFromAST(tree, true, handler)
+	if err != nil {
+		return none, err
+	}
+	removeCustomOptions(parsed.FileDescriptorProto().ProtoReflect())
+	return protocompile.SearchResult{ParseResult: parsed}, nil
+}
+
+// removeCustomOptions changes a part of a descriptor, and all parts within it.
+func removeCustomOptions(part protoreflect.Message) {
+	for field, value := range part.Range {
+		switch {
+		case field.Message() == nil:
+		case field.IsList():
+			list, kept := value.List(), 0
+			for i := range list.Len() {
+				option, isOption := list.Get(i).Message().Interface().(*descriptorpb.UninterpretedOption)
+				if !isOption || !option.Name[0].GetIsExtension() {
+					removeCustomOptions(list.Get(i).Message())
+					list.Set(kept, list.Get(i))
+					kept++
+				}
+			}
+			list.Truncate(kept)
+		default:
+			removeCustomOptions(value.Message())
+		}
+	}
 }
 
 func checkNames(text string, limit int) error {

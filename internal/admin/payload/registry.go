@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,11 @@ import (
 
 // failureLifetime is how long a failed lookup is not repeated.
 const failureLifetime = 30 * time.Second
+
+// Binary data, such as one in 512 random keys, starts like a schema ID. After missesBeforeListing lookups of IDs that the built-in
+// registry lacks, one list of all IDs replaces such lookups. The nextIDs IDs above the highest are still looked up, because the
+// registry issues them next.
+const missesBeforeListing, nextIDs = 100, 1000
 
 // Latest stands for the newest version of a subject.
 const Latest = -1
@@ -50,8 +56,11 @@ type Registry struct {
 	isBuiltIn   bool
 	credentials string // the settings to check if the registry denies access
 
-	fetching sync.Mutex // held during a lookup, so that each schema is compiled once
-	outage   lookup     // the last lookup that got no response; guarded by fetching
+	fetching sync.Mutex // held during a lookup, so that each schema is compiled once; guards the following fields
+	outage   lookup     // the last lookup that got no response
+	misses   int        // lookups of IDs that are not registered
+	listed   []int      // all IDs in ascending order, after a 0; nil if they could not be listed
+	listedAt time.Time
 
 	mu      sync.RWMutex
 	lookups map[SchemaName]lookup
@@ -187,6 +196,9 @@ func (r *Registry) schema(ctx context.Context, name SchemaName, requested *atomi
 	if r.outage.valid() {
 		return nil, r.outage.err
 	}
+	if r.isUnlisted(ctx, name.ID) {
+		return nil, errNotRegistered
+	}
 	if r.limits.lookups > 0 && requested.Add(1) > r.limits.lookups {
 		return nil, errors.New("too many lookups for one page, or the registry is slow; open the record")
 	}
@@ -199,6 +211,9 @@ func (r *Registry) schema(ctx context.Context, name SchemaName, requested *atomi
 	}
 	l := lookup{schema: s, err: err, size: loader.size, at: time.Now()}
 	r.remember(name, l)
+	if errors.Is(err, errNotRegistered) {
+		r.misses++
+	}
 	if errors.Is(err, ErrNoRegistry) {
 		r.outage = l
 	}
@@ -209,6 +224,39 @@ func (r *Registry) schema(ctx context.Context, name SchemaName, requested *atomi
 		}
 	}
 	return s, err
+}
+
+// isUnlisted reports whether the list of all IDs makes a lookup needless. The caller holds r.fetching.
+func (r *Registry) isUnlisted(ctx context.Context, id int) bool {
+	// Confluent's registry cuts a long list short without saying so.
+	if !r.isBuiltIn || r.misses < missesBeforeListing {
+		return false
+	}
+	if time.Since(r.listedAt) >= failureLifetime {
+		r.listed, r.listedAt = r.listIDs(ctx), time.Now()
+	}
+	at, isListed := slices.BinarySearch(r.listed, id)
+	if isListed || r.listed == nil {
+		return false
+	}
+	mayBeNew := at == len(r.listed) && id-r.listed[at-1] <= nextIDs
+	return !mayBeNew
+}
+
+// listIDs returns the value for r.listed. Its 0 is the ID of a SchemaName with a GUID, which is thus always looked up.
+func (r *Registry) listIDs(ctx context.Context) []int {
+	limited, cancel := context.WithTimeout(ctx, r.limits.timeout)
+	defer cancel()
+	versions, err := r.client.AllSchemas(sr.WithParams(limited, sr.ShowDeleted))
+	if err != nil {
+		return nil
+	}
+	ids := []int{0}
+	for _, v := range versions {
+		ids = append(ids, v.ID)
+	}
+	slices.Sort(ids)
+	return ids
 }
 
 func (r *Registry) cached(name SchemaName) lookup {

@@ -25,23 +25,23 @@ type setting struct {
 	member                 string
 	values                 []string // the default first
 	codeInvalid, codeUnset int
-	stored                 func(*state) map[string]string
+	stored                 func(*state) map[string]settingValue
 }
 
 var (
 	level = setting{
 		"compatibility level", keyConfig, "compatibilityLevel", Levels, codeInvalidLevel, codeNoLevel,
-		func(s *state) map[string]string { return s.levels },
+		func(s *state) map[string]settingValue { return s.levels },
 	}
 	mode = setting{
 		"mode", keyMode, "mode", []string{modeReadWrite, modeReadOnly, modeImport}, codeInvalidMode, codeNoMode,
-		func(s *state) map[string]string { return s.modes },
+		func(s *state) map[string]settingValue { return s.modes },
 	}
 )
 
 // of returns the value that is in force for a subject.
 func (t setting) of(s *state, subject string) string {
-	return cmp.Or(t.stored(s)[subject], t.stored(s)[""], t.values[0])
+	return cmp.Or(t.stored(s)[subject].text, t.stored(s)[""].text, t.values[0])
 }
 
 func (t setting) get(q *request) (any, error) {
@@ -51,7 +51,7 @@ func (t setting) get(q *request) (any, error) {
 	if err := q.requireUse(security.Read, q.subject); err != nil {
 		return nil, err
 	}
-	if t.stored(q.state)[q.subject] == "" && !q.flag("defaultToGlobal") {
+	if t.stored(q.state)[q.subject].text == "" && !q.flag("defaultToGlobal") {
 		return nil, reject(t.codeUnset, "Subject '%s' does not have a %s of its own", q.subject, t.name)
 	}
 	return map[string]string{t.member: t.of(q.state, q.subject)}, nil
@@ -90,7 +90,7 @@ func (t setting) authorize(q *request) error {
 
 // write stores a value, unless it is stored already. An empty value removes the setting.
 func (t setting) write(q *request, value string) {
-	if t.stored(q.state)[q.subject] == value {
+	if t.stored(q.state)[q.subject].text == value {
 		return
 	}
 	owner := "the subject " + q.subject
@@ -102,7 +102,7 @@ func (t setting) write(q *request, value string) {
 		q.change = fmt.Sprintf("removed the %s of %s", t.name, owner)
 		return
 	}
-	q.records = append(q.records, newRecord(t.keyType, q.subject, 0, map[string]string{t.member: value}))
+	q.records = append(q.records, newRecord(t.keyType, q.subject, 0, map[string]any{t.member: value, ownerMember: q.owner()}))
 	q.change = fmt.Sprintf("set the %s of %s to %s", t.name, owner, value)
 }
 
@@ -110,7 +110,7 @@ func (t setting) remove(q *request) (any, error) {
 	if err := t.authorize(q); err != nil {
 		return nil, err
 	}
-	if q.subject != "" && t.stored(q.state)[q.subject] == "" {
+	if q.subject != "" && t.stored(q.state)[q.subject].text == "" {
 		return nil, q.noSubject()
 	}
 	t.write(q, "")

@@ -12,11 +12,11 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/bufbuild/protocompile/parser/fastscan"
 	"github.com/rogpeppe/go-internal/diff"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -274,9 +274,13 @@ func ReadFile(path string, references map[string]string) (schema sr.Schema, err 
 		subject, number := ParseVersion(target)
 		schema.References = append(schema.References, sr.SchemaReference{Name: name, Subject: subject, Version: number})
 	}
-	for _, match := range regexp.MustCompile(`(?m)^\s*import\s+(?:public\s+)?"([^"]+)"`).FindAllStringSubmatch(schema.Schema, -1) {
-		_, isBuiltIn := payload.BuiltInImport(match[1])
-		if name := match[1]; !isBuiltIn && !strings.HasPrefix(name, "google/protobuf/") && references[name] == "" {
+	var scanned fastscan.Result
+	if format == sr.TypeProtobuf {
+		scanned, _ = fastscan.Scan(path, bytes.NewReader(text)) // the registry reports syntax errors
+	}
+	for _, imported := range scanned.Imports {
+		_, isBuiltIn := payload.BuiltInImport(imported.Path)
+		if name := imported.Path; !isBuiltIn && !strings.HasPrefix(name, "google/protobuf/") && references[name] == "" {
 			add(name, name)
 		}
 	}

@@ -148,7 +148,9 @@ func (q *request) findSame(p *proposal, versions []*version) (*version, error) {
 		if err != nil {
 			return nil, err
 		}
-		if slices.Contains(identities[:], p.form().Identity) {
+		// Karapace sorts the members of each object, and applications go on sending them in their own order after a move.
+		wasSorted := p.format() != schemas.Protobuf && identities[0] == p.parsed.Normalized.Identity
+		if wasSorted || slices.Contains(identities[:], p.form().Identity) {
 			return v, nil
 		}
 	}
@@ -248,7 +250,7 @@ func register(q *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return q.add(value, idMark{Highest: value.ID, IssuedAt: new(q.state.position.Offset)})
+	return q.add(value, idMark{Highest: value.ID, IssuedAt: new(q.state.position.Offset), IssuedIn: q.state.position.TopicID})
 }
 
 func (q *request) nextVersion() int {
@@ -292,6 +294,7 @@ func (q *request) add(value schemaValue, ids idMark) (any, error) {
 	if len(q.state.subjects[q.subject]) >= maxVersions || value.Version > math.MaxInt32 {
 		return nil, reject(codeNotPermitted, "the subject %s has %d versions; delete old ones permanently", q.subject, maxVersions)
 	}
+	value.Owner = q.owner()
 	v := &version{schemaValue: value}
 	guid, isGiven := parseGUID(value.GUID)
 	if !isGiven {
@@ -348,7 +351,7 @@ func (q *request) importVersion(p *proposal) (any, error) {
 		value.Version = q.nextVersion()
 	}
 	// The source may have higher IDs that are not imported yet, or that it has deleted for good. So the next ID jumps, as after a loss.
-	return q.add(value, idMark{max(q.state.ids.Highest, p.ID), new(int64(-extension.MinGap))})
+	return q.add(value, idMark{Highest: max(q.state.ids.Highest, p.ID), IssuedAt: new(int64(-extension.MinGap))})
 }
 
 // versionsToCheck returns those of the live versions with which the subject's level compares a new one.
@@ -408,6 +411,10 @@ func testCompatibility(q *request) (any, error) {
 	// The first schema of a subject is compatible, so that a check before the first deployment succeeds.
 	if number, _ := q.versionNumber(); q.argument != "" && (number != latest || len(live) > 0) {
 		v, err := q.findVersion(false)
+		// Confluent's registry does not tell here whether it is the subject that is missing.
+		if isNotFound(err) {
+			return nil, reject(codeNoVersion, "Version %d not found.", number)
+		}
 		if err != nil {
 			return nil, err
 		}

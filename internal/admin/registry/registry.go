@@ -10,6 +10,7 @@
 package registry
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,7 +23,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
@@ -151,7 +151,7 @@ func (r *Registry) readToEnd(ctx context.Context) error {
 		}
 		r.draft.apply(page)
 		// Whoever may write the topic could otherwise use up the memory of every broker.
-		if r.draft.bytes > 4*maxBytes {
+		if r.draft.bytes.Used() > 4*maxBytes {
 			r.draft = nil
 			return &apiError{codeStore, fmt.Sprintf("the topic _schemas has more than %d bytes of schemas", 4*maxBytes)}
 		}
@@ -173,11 +173,8 @@ func (r *Registry) publishDraft() {
 
 // Usage returns how much of the registry's limit is in use, as far as this broker has read.
 func (r *Registry) Usage() extension.LimitUsage {
-	usage := extension.LimitUsage{Name: "schema-registry", Unit: extension.UnitBytes, WhenFull: extension.Rejects, Limit: maxBytes}
-	if s := r.state.Load(); s != nil {
-		usage.Used = int64(s.bytes)
-	}
-	return usage
+	s := cmp.Or(r.state.Load(), &state{})
+	return extension.SharedMemory("schema-registry", &s.bytes, maxBytes)
 }
 
 // Serve responds to a request of the HTTP API. client has been authenticated.
@@ -289,6 +286,6 @@ func (r *Registry) recordChange(q *request) {
 	r.o.Ledger.Record(r.o.Logger, events.Entry{
 		Reason: events.SchemasChanged, Info: events.AdminInfo{Subject: q.subject}, Topic: topicOf(q.subject),
 		Cause: fmt.Sprintf("%s has %s", q.client.Principal, q.change), Actor: events.Client(q.client.ClientID, q.client.ClientAddr.String()),
-		Owner: fair.Owner(q.client.Principal.String()),
+		Owner: q.owner(),
 	})
 }

@@ -114,8 +114,10 @@ func TestTheAPIBehavesAsClientsExpect(t *testing.T) {
 			t.Error("the topic exists, want it to be created only by the first change")
 		}
 		for i, step := range [][3]string{
-			{"GET /associations/resources/-/orders", "", "404 "},
+			{"GET /associations/resources/-/orders", "", "200 []"},
+			{"GET /exporters", "", "404 "},
 			{"POST /compatibility/subjects/orders-value/versions/latest", bodyOf(order), `{"is_compatible":true}`},
+			{"POST /compatibility/subjects/orders-value/versions/1", bodyOf(order), "40402"},
 			{"POST /subjects/orders-value", bodyOf(order), "40401"},
 			{"POST /subjects/orders-value/versions", bodyOf("{"), "42201"},
 			{"POST /subjects/orders-value/versions", "{", "400 "},
@@ -165,6 +167,8 @@ func TestTheAPIBehavesAsClientsExpect(t *testing.T) {
 			{"POST /subjects/old-value/versions", bodyOf(`"int"`, `"id":1`), "the ID 1 already belongs to another schema"},
 			{"POST /subjects/old-value/versions", bodyOf(`{ "type": "int" }`, `"id":70,"version":5`), `{"id":70,"version":5,`},
 			{"POST /subjects/old-value", bodyOf(`"int"`), `"schema":"{ \"type\": \"int\" }"`},
+			{"POST /subjects/old-value/versions", bodyOf(`{"a":1,"b":2}`, `"id":71,"schemaType":"JSON"`), `{"id":71,`},
+			{"POST /subjects/old-value", bodyOf(`{"b":2,"a":1}`, `"schemaType":"JSON"`), `"id":71,`},
 			{"PUT /mode", `{"mode":"READONLY"}`, "200 "},
 			{"POST /subjects/new-value/versions", bodyOf(`"long"`), "42205"},
 			{"POST /subjects/copies-value/versions", bodyOf(order), `{"id":1,`},
@@ -281,11 +285,12 @@ func (ids issued) registerNew(c cluster, count int) {
 	}
 }
 
+var withBackup = []string{"remote.log.storage.system.enable=true", "remote.log.storage.url=file:///bucket", "remote.log.backup.interval.ms=300000"}
+
 func TestNoIDIsIssuedAgainAfterRestoresOfOnePoint(t *testing.T) {
 	for name, before := range map[string]int{"with the topic": 2, "from before the topic": 0} {
 		t.Run(name, func(t *testing.T) {
-			settings := []string{"remote.log.storage.system.enable=true", "remote.log.storage.url=file:///bucket", "remote.log.backup.interval.ms=300000"}
-			withCluster(t, settings, func(c cluster) {
+			withCluster(t, withBackup, func(c cluster) {
 				ctx, ids := c.T.Context(), issued{}
 				c.CreateTopic("orders", 1)
 				ids.registerNew(c, before)
@@ -307,6 +312,51 @@ func TestNoIDIsIssuedAgainAfterRestoresOfOnePoint(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestNoIDIsIssuedAgainFromACopyOfTheTopic(t *testing.T) {
+	withCluster(t, nil, func(original cluster) {
+		ctx, ids, other := original.T.Context(), issued{}, cluster{original.SecondCluster(registryOn)}
+		ids.registerNew(original, 2)
+		_, err := other.Admin.CreateTopic(ctx, 1, 3, map[string]*string{"cleanup.policy": new("compact")}, kafka.SchemasTopic)
+		other.Must(err)
+		reader := original.NewClient(kgo.ConsumeTopics(kafka.SchemasTopic))
+		for copied := 0; copied < 4; {
+			for _, r := range reader.PollFetches(ctx).Records() {
+				other.Must(other.Client.ProduceSync(ctx, &kgo.Record{Topic: r.Topic, Key: r.Key, Value: r.Value}).FirstErr())
+				copied++
+			}
+		}
+		ids.registerNew(original, 3)
+		other.expect(11, "GET /subjects/orders-value/versions", "", "200 [1,2]")
+		ids.registerNew(other, 1)
+		if first, second := other.register("a", `"int"`), other.register("b", `"long"`); second != first+1 {
+			t.Errorf("got the IDs %d and %d, want the IDs to jump only once", first, second)
+		}
+	})
+}
+
+func TestNoIDIsIssuedAgainAfterTheTopicIsRestoredAlone(t *testing.T) {
+	withCluster(t, withBackup, func(c cluster) {
+		ctx, ids := c.T.Context(), issued{}
+		ids.registerNew(c, 2)
+		_, err := backup.CreateRestorePoint(ctx, c.Client, "point", nil)
+		c.Must(err)
+		// A restore to a new name leaves no gap, even if that name is the old one.
+		for _, newName := range []string{"", kafka.SchemasTopic} {
+			ids.registerNew(c, 3)
+			bucket := tier.Bucket{Store: tier.NewDirectory(c.Bucket, "/"), ClusterID: c.Node(1).ClusterID()}
+			_, err = c.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: "deletion.protection.enable"}}, kafka.SchemasTopic)
+			c.Must(err)
+			planned, err := restore.Plan(ctx, c.Client, bucket, restore.Options{
+				Point: "point", Topics: []string{kafka.SchemasTopic}, As: newName, Replace: true, Progress: func(string, int, int) {},
+			})
+			c.Must(err)
+			c.Must(planned.Run(ctx))
+			c.expect(3, "GET /subjects/orders-value/versions", "", "200 [1,2]")
+		}
+		ids.registerNew(c, 3)
+	})
 }
 
 func TestAStandbyOnlyReadsAndIssuesNoIDAgainAfterAForcedPromotion(t *testing.T) {

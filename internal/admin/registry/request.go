@@ -9,6 +9,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/stelelog/stele/internal/base/fair"
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 )
@@ -58,6 +60,9 @@ var routes = []route{
 	{"PUT mode", exact, putMode}, {"PUT mode/SUBJECT", exact, putMode},
 	{"DELETE mode", exact, mode.remove}, {"DELETE mode/SUBJECT", exact, mode.remove},
 
+	// Confluent's serializers first ask whether a topic has a subject of another name. They also accept the status 404, but the one for
+	// Node then tries all other URLs, and fails if the last broker is down.
+	{"GET associations/resources/*/*", immutable, constant([]string{})},
 	{"GET contexts", immutable, constant([]string{"."})},
 	{"GET ", immutable, constant(struct{}{})},
 }
@@ -110,7 +115,6 @@ func (r *Registry) newRequest(client security.RequestContext, in extension.Regis
 	if hasOtherMethod {
 		return nil, reject(codeWrongMethod, "HTTP 405 Method Not Allowed")
 	}
-	// Confluent's clients first ask for /associations, and go on only after this status.
 	return nil, reject(codeNoRoute, "HTTP 404 Not Found")
 }
 
@@ -182,7 +186,16 @@ func paged[T any](q *request, items []T) []T {
 	return items
 }
 
-// checkRoom fails if the request's records are too large for one batch, or for the registry. A deletion always has room.
+// owner returns who is charged for what the request stores.
+func (q *request) owner() fair.Owner {
+	if q.client.Principal == security.Anonymous {
+		return fair.Owner(q.client.ClientAddr.String())
+	}
+	return fair.Owner(q.client.Principal.String())
+}
+
+// checkRoom fails if the request's records are too large for one batch, or for the client's share of the registry. A deletion
+// always has room.
 func (q *request) checkRoom() error {
 	size := 0
 	for _, r := range q.records {
@@ -192,9 +205,10 @@ func (q *request) checkRoom() error {
 		return reject(codeNotPermitted, "the change needs more than %d bytes in _schemas; use a smaller schema, or delete versions "+
 			"one by one", maxAppendBytes)
 	}
-	if isDeletion := strings.HasPrefix(q.route.pattern, "DELETE"); !isDeletion && q.state.bytes+size > maxBytes {
-		return reject(codeNotPermitted, "the registry is full, with %d bytes; delete unused subjects with `stele schema delete "+
-			"--permanent`", q.state.bytes)
+	isDeletion := strings.HasPrefix(q.route.pattern, "DELETE")
+	if used := &q.state.bytes; !isDeletion && !used.Allows(q.owner(), int64(bytesPerEntry+size), maxBytes) {
+		return reject(codeNotPermitted, "the registry has no more room for %s, which holds %s of the %s in use; delete unused subjects "+
+			"with `stele schema delete --permanent`", q.owner(), humanize.Bytes(used.Held(q.owner())), humanize.Bytes(used.Used()))
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin/schemas"
+	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -104,7 +105,17 @@ type schemaValue struct {
 	ID      int    `json:"id"`
 	GUID    string `json:"guid,omitempty"` // only from another registry
 	definition
-	Deleted bool `json:"deleted"`
+	Deleted bool       `json:"deleted"`
+	Owner   fair.Owner `json:"steleOwner,omitempty"`
+}
+
+// ownerMember is the member of a record's value that names who is charged for the record. Other registries ignore it.
+const ownerMember = "steleOwner"
+
+// settingValue is a level or a mode.
+type settingValue struct {
+	text  string
+	owner fair.Owner
 }
 
 // version is one version of a subject. It is immutable, except for the cache.
@@ -139,6 +150,8 @@ type idMark struct {
 	Highest int `json:"highestId"`
 	// IssuedAt is the log's end when an ID was last issued, or nil if Stele has stored no ID. It is negative after an import.
 	IssuedAt *int64 `json:"issuedAtOffset,omitempty"`
+	// IssuedIn is the ID of the topic to which IssuedAt refers.
+	IssuedIn string `json:"issuedInTopic,omitempty"`
 }
 
 const (
@@ -159,18 +172,18 @@ type state struct {
 	byID     map[int][]*version
 	byGUID   map[[16]byte][]*version
 	// levels and modes are by subject. The subject "" stands for the whole registry.
-	levels, modes map[string]string
+	levels, modes map[string]settingValue
 	ids           idMark
 
-	bytes       int
-	skipped     int // records that were not understood
+	bytes       fair.Ledger // what another registry has written has no owner
+	skipped     int         // records that were not understood
 	lastSkipped string
 }
 
 func newState() *state {
 	return &state{
 		subjects: map[string][]*version{}, byID: map[int][]*version{}, byGUID: map[[16]byte][]*version{},
-		levels: map[string]string{}, modes: map[string]string{},
+		levels: map[string]settingValue{}, modes: map[string]settingValue{},
 	}
 }
 
@@ -178,6 +191,10 @@ func (s *state) clone() *state {
 	c := *s
 	c.subjects, c.byID, c.byGUID = maps.Clone(s.subjects), maps.Clone(s.byID), maps.Clone(s.byGUID)
 	c.levels, c.modes = maps.Clone(s.levels), maps.Clone(s.modes)
+	c.bytes = fair.Ledger{}
+	for owner, held := range s.bytes.All() {
+		c.bytes.Add(owner, held)
+	}
 	return &c
 }
 
@@ -207,9 +224,10 @@ func (s *state) applyRecord(r extension.SchemaRecord) (isUnderstood bool) {
 		return s.applySchema(key.Subject, key.Version, r.Value)
 	}
 	var value struct {
-		Level   string `json:"compatibilityLevel"`
-		Mode    string `json:"mode"`
-		Version int    `json:"version"`
+		Level   string     `json:"compatibilityLevel"`
+		Mode    string     `json:"mode"`
+		Version int        `json:"version"`
+		Owner   fair.Owner `json:"steleOwner"`
 		idMark
 	}
 	if len(r.Value) > 0 && json.Unmarshal(r.Value, &value) != nil {
@@ -217,9 +235,9 @@ func (s *state) applyRecord(r extension.SchemaRecord) (isUnderstood bool) {
 	}
 	switch key.Type {
 	case keyConfig:
-		s.set(s.levels, key.Subject, value.Level)
+		s.set(s.levels, key.Subject, settingValue{value.Level, value.Owner})
 	case keyMode:
-		s.set(s.modes, key.Subject, value.Mode)
+		s.set(s.modes, key.Subject, settingValue{value.Mode, value.Owner})
 	case keyDeleteSubject:
 		for _, v := range s.subjects[key.Subject] {
 			if v.Version <= value.Version && !v.Deleted {
@@ -236,7 +254,7 @@ func (s *state) applyRecord(r extension.SchemaRecord) (isUnderstood bool) {
 		}
 	case keyNoop:
 		if key.Subject == idsSubject {
-			s.ids = idMark{max(s.ids.Highest, value.Highest), value.IssuedAt}
+			s.ids = idMark{max(s.ids.Highest, value.Highest), value.IssuedAt, value.IssuedIn}
 		}
 	default:
 		return false
@@ -244,14 +262,14 @@ func (s *state) applyRecord(r extension.SchemaRecord) (isUnderstood bool) {
 	return true
 }
 
-// set changes a level or a mode. An empty value removes it.
-func (s *state) set(settings map[string]string, subject, value string) {
+// set changes a level or a mode. An empty text removes it.
+func (s *state) set(settings map[string]settingValue, subject string, value settingValue) {
 	if old, exists := settings[subject]; exists {
-		s.bytes -= bytesPerEntry + len(subject) + len(old)
+		s.bytes.Add(old.owner, -int64(bytesPerEntry+len(subject)+len(old.text)))
 		delete(settings, subject)
 	}
-	if value != "" {
-		s.bytes += bytesPerEntry + len(subject) + len(value)
+	if value.text != "" {
+		s.bytes.Add(value.owner, int64(bytesPerEntry+len(subject)+len(value.text)))
 		settings[subject] = value
 	}
 }
@@ -268,7 +286,9 @@ func (s *state) applySchema(subject string, number int, value []byte) (isUnderst
 	if subject == "" || number < 1 || v.ID < 0 || v.ID > math.MaxInt32 {
 		return false
 	}
-	for _, known := range []string{"subject", "version", "id", "guid", "schemaType", "references", "schema", "metadata", "ruleSet", "deleted"} {
+	for _, known := range []string{
+		"subject", "version", "id", "guid", "schemaType", "references", "schema", "metadata", "ruleSet", "deleted", ownerMember,
+	} {
 		delete(v.foreign, known)
 	}
 	if len(v.foreign) == 0 {
@@ -303,7 +323,7 @@ func (s *state) put(v *version) {
 	s.byID[v.ID] = append(s.byID[v.ID], v)
 	s.byGUID[v.guid] = append(s.byGUID[v.guid], v)
 	s.ids.Highest = max(s.ids.Highest, v.ID)
-	s.bytes += v.size
+	s.bytes.Add(v.Owner, int64(v.size))
 }
 
 func (s *state) remove(subject string, number int) {
@@ -311,7 +331,7 @@ func (s *state) remove(subject string, number int) {
 		removeFrom(s.subjects, subject, v)
 		removeFrom(s.byID, v.ID, v)
 		removeFrom(s.byGUID, v.guid, v)
-		s.bytes -= v.size
+		s.bytes.Add(v.Owner, -int64(v.size))
 	}
 }
 
@@ -364,7 +384,9 @@ var idEpoch = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 func (s *state) nextID(now time.Time, losses int64) (int, error) {
 	sinceLastID, mayHaveLostTopic := s.position.Offset, losses > 0
 	if s.ids.IssuedAt != nil {
-		sinceLastID, mayHaveLostTopic = s.position.Offset-*s.ids.IssuedAt, false
+		// A copy of the topic need not have a gap, and its original may have issued more IDs since the copy was made.
+		isCopy := s.ids.IssuedIn != s.position.TopicID
+		sinceLastID, mayHaveLostTopic = s.position.Offset-*s.ids.IssuedAt, isCopy
 	}
 	id := int64(s.ids.Highest) + 1
 	if sinceLastID >= extension.MinGap || mayHaveLostTopic {

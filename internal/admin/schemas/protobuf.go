@@ -1,6 +1,7 @@
 package schemas
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
@@ -80,7 +81,7 @@ func parseProtobuf(ctx context.Context, text string, references []Source) (*Sche
 		return nil, err
 	}
 	if descriptor != nil {
-		file, err := compileProtobuf(ctx, protocompile.SearchResult{Proto: descriptor}, references)
+		file, err := compileProtobuf(ctx, protocompile.SearchResult{Proto: descriptor}, references, withAllOptions)
 		if err != nil {
 			return nil, err
 		}
@@ -92,9 +93,10 @@ func parseProtobuf(ctx context.Context, text string, references []Source) (*Sche
 	if err := checkProtobufSize(append(slices.Clip(references), Source{Text: text})); err != nil {
 		return nil, err
 	}
-	file, err := compileProtobuf(ctx, protobufSource(text), references)
+	root, _ := withAllOptions(rootFile, text) // cannot fail
+	file, err := compileProtobuf(ctx, root, references, withAllOptions)
 	if err != nil {
-		return nil, err
+		return parseWithUnknownOptions(ctx, text, references)
 	}
 	inOwnOrder, ownErr := printProtobuf(file, nil)
 	// A descriptor does not say whether a nested message was declared before or after a field. So a schema that Python has sent
@@ -105,6 +107,20 @@ func parseProtobuf(ctx context.Context, text string, references []Source) (*Sche
 		Type: Protobuf, protobuf: file, WasSerialized: descriptor != nil,
 		Printed: Form{inOwnOrder, sha256.Sum256([]byte(byKind))}, Normalized: formOf(normalized),
 	}, errors.Join(ownErr, kindErr, normalizedErr)
+}
+
+// parseWithUnknownOptions accepts custom options that no import defines, as other registries do. The text is stored as it is, because
+// the printed form would lack those options.
+func parseWithUnknownOptions(ctx context.Context, text string, references []Source) (*Schema, error) {
+	root, err := withoutCustomOptions(rootFile, text)
+	if err != nil {
+		return nil, err
+	}
+	file, err := compileProtobuf(ctx, root, references, withoutCustomOptions)
+	if err != nil {
+		return nil, err
+	}
+	return &Schema{Type: Protobuf, protobuf: file, Printed: formOf(text), Normalized: formOf(text)}, nil
 }
 
 // isBeforeWhenNormalized keeps the order of messages, by which records name their type, and that of an enum's values, of which the
@@ -135,7 +151,25 @@ func decodeDescriptor(text string) (*descriptorpb.FileDescriptorProto, error) {
 		return nil, errors.New("the descriptor has too many or too long names")
 	}
 	descriptor.Name, descriptor.SourceCodeInfo = new(rootFile), nil
+	addJSONNames(descriptor.MessageType)
 	return descriptor, nil
+}
+
+// addJSONNames gives each field its default JSON name, unless it has another. The descriptors in generated code omit those names,
+// and the compiler would report that all fields of a message have the same name "".
+func addJSONNames(messages []*descriptorpb.DescriptorProto) {
+	for _, message := range messages {
+		for _, field := range message.Field {
+			words := strings.Split(field.GetName(), "_")
+			for i, word := range words {
+				if i > 0 && word != "" {
+					words[i] = strings.ToUpper(word[:1]) + word[1:]
+				}
+			}
+			field.JsonName = cmp.Or(field.JsonName, new(strings.Join(words, "")))
+		}
+		addJSONNames(message.NestedType)
+	}
 }
 
 // countWords estimates what checkProtobufSize would count in the text of a descriptor. A name that is too long exceeds the limit.
@@ -155,18 +189,31 @@ func countWords(m protoreflect.Message) (words int) {
 	return words
 }
 
-func protobufSource(text string) protocompile.SearchResult {
-	return protocompile.SearchResult{Source: strings.NewReader(protobufPatterns().mapEntry.ReplaceAllString(text, mapEntryMarker))}
+// protobufReader prepares the text of a file for the compiler.
+type protobufReader func(name, text string) (protocompile.SearchResult, error)
+
+func withAllOptions(_, text string) (protocompile.SearchResult, error) {
+	return protocompile.SearchResult{Source: strings.NewReader(markMapEntries(text))}, nil
 }
 
-func compileProtobuf(ctx context.Context, root protocompile.SearchResult, references []Source) (protoreflect.FileDescriptor, error) {
+func withoutCustomOptions(name, text string) (protocompile.SearchResult, error) {
+	return payload.ParseWithoutCustomOptions(name, markMapEntries(text))
+}
+
+func markMapEntries(text string) string {
+	return protobufPatterns().mapEntry.ReplaceAllString(text, mapEntryMarker)
+}
+
+func compileProtobuf(
+	ctx context.Context, root protocompile.SearchResult, references []Source, read protobufReader,
+) (protoreflect.FileDescriptor, error) {
 	find := func(name string) (protocompile.SearchResult, error) {
 		if name == rootFile {
 			return root, nil
 		}
 		text, err := findSource(references, name)
 		if err == nil {
-			return protobufSource(text), nil
+			return read(name, text)
 		}
 		if builtIn, found := payload.BuiltInImport(name); found {
 			return builtIn, nil

@@ -1,9 +1,14 @@
 package schemas
 
 import (
+	"encoding/base64"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protodesc"
 )
 
 func parse(t *testing.T, format Type, text string, references ...Source) *Schema {
@@ -197,6 +202,40 @@ func TestADescriptorIsTheSameSchemaAsItsText(t *testing.T) {
 	}
 	if got := parse(t, Protobuf, serialized, money); got.Printed.Identity != text.Printed.Identity {
 		t.Errorf("got\n%s\nwant\n%s", got.Printed.Text, text.Printed.Text)
+	}
+}
+
+func TestADescriptorOfGeneratedCodeNeedsNoJSONNames(t *testing.T) {
+	text := parse(t, Protobuf, `syntax = "proto3"; message Order {
+		message Line { string item_name = 1; int32 _count = 2; int32 unit__price_2_ = 3; }
+		map<string, Line> lines_by_id = 1; optional string note = 2; string other = 3 [json_name = "renamed"]; }`)
+	descriptor := protodesc.ToFileDescriptorProto(text.protobuf)
+	order := descriptor.MessageType[0]
+	for _, field := range slices.Concat(order.Field[:2], order.NestedType[0].Field, order.NestedType[1].Field) {
+		field.JsonName = nil
+	}
+	encoded, err := proto.Marshal(descriptor)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := parse(t, Protobuf, base64.StdEncoding.EncodeToString(encoded)); got.Printed.Identity != text.Printed.Identity {
+		t.Errorf("got\n%s\nwant\n%s", got.Printed.Text, text.Printed.Text)
+	}
+}
+
+func TestAProtobufOptionThatNoImportDefinesIsKept(t *testing.T) {
+	const text = `syntax = "proto3"; import "m.proto"; option (team) = "shop";
+		message Order { oneof o { option (exclusive) = true; Money a = 1 [(rules).min = 1, deprecated = true]; } }`
+	money := Source{"m.proto", `syntax = "proto3"; message Money { option (currency) = true; }`}
+	old := parse(t, Protobuf, text, money)
+	if old.Printed.Text != text {
+		t.Errorf("got\n%s\nwant the text with its options", old.Printed.Text)
+	}
+	if problems := Check(parse(t, Protobuf, strings.Replace(text, "Money a", "string a", 1), money), old, "version 1", Backward); len(problems) != 1 {
+		t.Errorf("got %v, want the change of the type to be a problem", problems)
+	}
+	if _, err := Parse(t.Context(), Protobuf, strings.Replace(text, "Money a", "Unknown a", 1), []Source{money}); err == nil {
+		t.Error("a schema with an unknown type was parsed, want an error")
 	}
 }
 

@@ -124,9 +124,12 @@ func (c *applyCommand) showReport(verdict string, report applyReport) error {
 			place = filepath.Join(c.clientsDir, "NAME")
 		}
 		c.PrintLine("\nThe client files of %s are in %s:", humanize.Plural(n, "user"), place)
-		c.PrintLine("  %-22s for Java, Go (package clientconfig) and stele --command-config", javaClientFile)
-		c.PrintLine("  %-22s for kcat, and for Python, .NET and other clients built on librdkafka",
+		c.PrintLine("  %-26s for Java, Go (package clientconfig) and stele --command-config", javaClientFile)
+		c.PrintLine("  %-26s for kcat, and for Python, .NET and other clients built on librdkafka",
 			librdkafkaClientFile)
+		if len(c.registryURLs) > 0 {
+			c.PrintLine("  %-26s for the schema registry's clients in other languages than Java", registryClientFile)
+		}
 	}
 	if len(report.Warnings) > 0 {
 		c.PrintLine("")

@@ -43,6 +43,9 @@ func (o *produceOptions) explainFailure(ctx context.Context, d *admin.Dialer, er
 	case failed.IsTooLarge():
 		what += fmt.Sprintf(": line %d (%d bytes, the largest of the rejected records)", failed.Line, failed.Bytes)
 		return admin.WrapTopicError(what, o.topic, err)
+	case errors.Is(err, kerr.InvalidRecord) && hasLine:
+		return admin.WrapError(fmt.Sprintf("%s: the batch that starts at line %d", what, failed.Line), err,
+			"a compacted topic needs a key in each record, and one with schema.id.validation needs --value-schema latest or --key-schema latest")
 	case rejected && hasLine:
 		return admin.WrapTopicError(fmt.Sprintf("%s: the batch that starts at line %d", what, failed.Line), o.topic, err)
 	case rejected:

@@ -40,7 +40,7 @@ registry, unless the profile names another.`,
 func withRegistry(
 	e *command.Env, work func(ctx context.Context, client registry.Client, args []string) error,
 ) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) error {
+	run := func(cmd *cobra.Command, args []string) error {
 		settings, err := e.ClientSettings(cmd.Flags().Changed("bootstrap-server"))
 		if err != nil {
 			return err
@@ -57,6 +57,14 @@ func withRegistry(
 		return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 			return work(ctx, registry.NewClient(client), args)
 		})
+	}
+	return func(cmd *cobra.Command, args []string) error {
+		err := run(cmd, args)
+		if registry.IsNotFound(err) {
+			return fmt.Errorf("%s; `stele schema list` lists the subjects, such as orders-value for the topic orders",
+				strings.TrimSuffix(err.Error(), "."))
+		}
+		return err
 	}
 }
 
@@ -357,13 +365,18 @@ because an ID that is taken stops the import. Run the command again to copy what
 				}
 			}
 			properties[command.RegistryURL] = args[0]
+			// The file may be that of Confluent's client for Python.
+			if authorities := properties["ssl.ca.location"]; authorities != "" {
+				properties[command.RegistryPrefix+"ssl.truststore.type"] = "PEM"
+				properties[command.RegistryPrefix+"ssl.truststore.location"] = authorities
+			}
 			source, err := records.NewRegistry(properties, "")
 			if err != nil {
 				return err
 			}
 			contents, err := registry.ClientOf(source).ReadAll(cmd.Context(), e.ThrottledProgress())
 			if err != nil {
-				return fmt.Errorf("read the other registry: %w", err)
+				return fmt.Errorf("read the other registry: %w; if it needs a login or a private CA, pass --source-config", err)
 			}
 			report := map[string]any{"versions": len(contents.Versions), "dryRun": isDryRun}
 			versions := humanize.Plural(len(contents.Versions), "version")

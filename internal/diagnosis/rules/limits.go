@@ -97,9 +97,9 @@ var limitHelps = map[string]limitHelp{
 		raise:  "raise group.coordinator.max.bytes with `stele config set`", shared: true,
 	},
 	"schema-registry": {
-		effect: "new schemas are rejected",
+		effect: "the largest user's new schemas are rejected",
 		free:   "find the subjects that no record needs with `stele schema list`, and remove them with `stele schema delete --permanent`",
-		raise:  "run another schema registry beside the cluster, because this limit is fixed",
+		raise:  "run another schema registry beside the cluster, because this limit is fixed", shared: true,
 	},
 	"group.max.size":          groupSizeHelp,
 	"group.consumer.max.size": groupSizeHelp,

@@ -90,7 +90,7 @@ func TestASubjectHasTheACLsOfItsTopic(t *testing.T) {
 		{"rival", "GET /subjects", "", "200 []"},
 		{"rival", "GET /schemas", "", "200 []"},
 		{"rival", "POST /subjects/other-value/versions", usingMoneyOf("orders-value"), "403 "},
-		{"rival", "GET /associations/resources/-/orders", "", "404 "},
+		{"rival", "GET /associations/resources/-/orders", "", "200 []"},
 
 		{"writer", "PUT /config/orders-value", `{"compatibility":"BACKWARD"}`, "200 "},
 		{"writer", "PUT /config/orders-value", `{"compatibility":"NONE"}`, "needs ALTER_CONFIGS on the topic orders"},
@@ -160,6 +160,24 @@ func TestOnlyTheDefaultAddressMayBeInUse(t *testing.T) {
 	options.Dir, options.Settings = t.TempDir(), []string{"schema.registry.listen=" + taken.Addr().String()}
 	if _, err := inprocess.Launch(t.Context(), options); err == nil || !strings.Contains(err.Error(), "schema.registry.listen") {
 		t.Errorf("got %v, want an error that names the setting", err)
+	}
+}
+
+func TestTheResponseHasAContentTypeThatTheClientAccepts(t *testing.T) {
+	t.Parallel()
+	settings := []string{"schema.registry.listen=127.0.0.1:0"}
+	n := inprocess.Run(t, inprocess.Options{Dir: t.TempDir(), Node: node.Options{Registry: New}, Settings: settings})
+	const plain, own = "application/json", "application/vnd.schemaregistry.v1+json"
+	for accepted, want := range map[string]string{"*/*": own, plain: plain, own + ", " + plain: own} {
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, n.RegistryURL()+"/subjects", nil)
+		must(t, err)
+		req.Header.Set("Accept", accepted)
+		resp, err := http.DefaultClient.Do(req)
+		must(t, err)
+		resp.Body.Close()
+		if got := resp.Header.Get("Content-Type"); got != want {
+			t.Errorf("with Accept: %s, got %s, want %s", accepted, got, want)
+		}
 	}
 }
 

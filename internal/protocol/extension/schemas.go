@@ -35,6 +35,8 @@ type SchemaRecord struct {
 
 // SchemaLogPosition is an offset of the topic _schemas. The zero value is the start of any log.
 type SchemaLogPosition struct {
+	// TopicID differs between the topic and a copy of it, such as one that was restored alone.
+	TopicID string `json:"topicId,omitempty"`
 	// Leadership identifies a period in which the log has only grown. An offset of another period may stand for other records.
 	Leadership string `json:"leadership,omitempty"`
 	Offset     int64  `json:"offset"`

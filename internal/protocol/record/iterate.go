@@ -64,7 +64,12 @@ var iterators = sync.Pool{New: func() any { return new(RecordIterator) }}
 
 // NewRecordIterator returns a pooled iterator. The caller must Close it, and not modify b until then.
 func NewRecordIterator(b Batch, limits Limits) *RecordIterator {
+	return newRecordIterator(b, limits, turn{})
+}
+
+func newRecordIterator(b Batch, limits Limits, t turn) *RecordIterator {
 	it := iterators.Get().(*RecordIterator)
+	it.src.turn = t
 	it.count, it.index, it.err, it.done = b.Count(), 0, nil, false
 	it.maxHeaders = cmp.Or(limits.MaxHeaders, maxHeaders)
 	if it.count < 0 {
@@ -217,4 +222,22 @@ func (b Batch) Records(limits Limits) iter.Seq2[*Record, error] {
 			yield(nil, it.Err())
 		}
 	}
+}
+
+// CheckRecords calls check for each record on behalf of a client, and returns the first error. A compressed batch is read in a turn
+// of scheduler, so check must not block. It sees the first records twice if the batch turns out to be expensive.
+func (b Batch) CheckRecords(limits Limits, scheduler Scheduler, check func(index int32, r *Record) error) error {
+	if b.Codec() == None {
+		scheduler = nil
+	}
+	return schedule(scheduler, func(t turn) error {
+		it := newRecordIterator(b, limits, t)
+		defer it.Close()
+		for it.Next() {
+			if err := check(it.index-1, it.Record()); err != nil {
+				return err
+			}
+		}
+		return it.Err()
+	})
 }

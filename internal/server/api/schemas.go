@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -22,8 +23,10 @@ type SchemaRegistry interface {
 	// Serve responds to a request of the HTTP API.
 	Serve(context.Context, security.RequestContext, extension.RegistryRequest) extension.RegistryResponse
 	// CheckRecords returns an error unless the parts ("key" or "value") of all records have a schema of the topic. The error is a
-	// *record.InvalidRecordError, unless the registry cannot tell at present.
-	CheckRecords(ctx context.Context, topic string, parts []string, batch record.Batch) error
+	// *record.InvalidRecordError, unless the registry cannot tell at present. waited is the time spent waiting for other brokers.
+	CheckRecords(
+		ctx context.Context, topic string, parts []string, batch record.Batch, scheduler record.Scheduler,
+	) (waited time.Duration, err error)
 }
 
 // serveRegistry serves call.SchemaRegistry.
@@ -75,8 +78,10 @@ func (a *brokerAPI) checkSchemaIDs(r *network.Request, topic string, batch recor
 			Index: -1, Reason: "the topic has schema.id.validation, but this broker was built without the schema registry",
 		}
 	}
-	err := a.Registry.CheckRecords(r.Context(), topic, config.SplitList(parts), batch)
-	r.StartClock()
+	ctx := r.Context()
+	r.StartClock() // Context has stopped the clock, but decompression counts towards the client's request quota
+	waited, err := a.Registry.CheckRecords(ctx, topic, config.SplitList(parts), batch, r.CPU())
+	r.DiscountWait(waited)
 	if _, isInvalid := errors.AsType[*record.InvalidRecordError](err); err == nil || isInvalid {
 		return err
 	}

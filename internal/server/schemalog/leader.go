@@ -68,7 +68,7 @@ func (l *Log) ServeRead(ctx context.Context, from extension.SchemaLogPosition) (
 	if !isConfirmed {
 		return page, errNotLeader
 	}
-	page.Next = extension.SchemaLogPosition{Leadership: leader.id, Offset: committed.Start}
+	page.Next = extension.SchemaLogPosition{TopicID: leader.TopicID().String(), Leadership: leader.id, Offset: committed.Start}
 	if from.Leadership == leader.id {
 		page.Next.Offset = max(from.Offset, committed.Start)
 	}
