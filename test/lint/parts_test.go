@@ -120,10 +120,11 @@ func TestThePartsLeaveNoPackageOut(t *testing.T) {
 	}
 	expectEachOnce(t, "test and e2e", testedPackages(t, `^(test|e2e-.*)$`), all)
 
-	// The soak repeats two simulators with more seeds. test/lint starts no goroutine that could race.
+	// The soak repeats two simulators with more seeds. test/lint starts no goroutine that could race, and the
+	// detector would change the allocations that test/e2e/costs counts.
 	underRace := slices.Compact(slices.Sorted(slices.Values(testedPackages(t, `^(soak-)?race-`))))
-	isLint := func(path string) bool { return strings.HasSuffix(path, "/test/lint") }
-	expectEachOnce(t, "the race detector", underRace, slices.DeleteFunc(all, isLint))
+	isExempt := func(path string) bool { return strings.HasSuffix(path, "test/lint") || strings.HasSuffix(path, "test/e2e/costs") }
+	expectEachOnce(t, "the race detector", underRace, slices.DeleteFunc(all, isExempt))
 }
 
 func TestTheShardsOfTheSoakLeaveNoChaosTestOut(t *testing.T) {
