@@ -79,7 +79,7 @@ func (b *bench) backupRestore(_ []server, r *row) ([]figure, error) {
 		samples, err = b.inTurn([]server{s}, r, func(s server, _ int) (map[string]float64, error) {
 			copies++
 			name := fmt.Sprint("copy-", copies)
-			bare, err := b.bareDownload(store)
+			bare, err := b.bareDownload(store.Direct, "")
 			if err != nil {
 				return nil, err
 			}

@@ -97,7 +97,8 @@ func allRows(every bool) []row {
 		name: "9,000 leaderships: created by one request, and served elsewhere after kill -9", section: sectionCluster,
 		measure: (*bench).leaderships,
 	})
-	rows = slices.Concat(rows, productionRows(), smallRows(), growthRows(), controlRows(), groupRows, shareRows, tierRows, backupRows)
+	rows = slices.Concat(rows, productionRows(), smallRows(), growthRows(), controlRows(), groupRows, shareRows, tierRows, backupRows,
+		restoreRows)
 	base := load{partitions: 16, record: 1 << 10, batch: 16 << 10, conns: 1, acks: -1}
 	with := func(change func(*load)) load {
 		l := base

@@ -140,7 +140,7 @@ func (b *bench) tierReadS3(_ []server, r *row) ([]figure, error) {
 			return err
 		}
 		samples, err = b.inTurn([]server{s}, r, func(s server, _ int) (map[string]float64, error) {
-			bare, err := b.bareDownload(store)
+			bare, err := b.bareDownload(store.Direct, "")
 			if err != nil {
 				return nil, err
 			}
@@ -158,9 +158,10 @@ func (b *bench) tierReadS3(_ []server, r *row) ([]figure, error) {
 	}, err
 }
 
-// bareDownload returns the rate, in MB/s, at which eight connections download and discard all segments in 4 MiB ranges.
-func (b *bench) bareDownload(server *s3server.Server) (float64, error) {
-	store, err := s3.New(s3.Options{Bucket: s3server.Bucket, Endpoint: server.Direct, Region: s3server.Region})
+// bareDownload returns the rate, in MB/s, at which eight connections download all segments in 4 MiB ranges. If dir is empty, they
+// discard the bytes. Otherwise each range is written to a temporary file there, and synced.
+func (b *bench) bareDownload(endpoint, dir string) (float64, error) {
+	store, err := s3.New(s3.Options{Bucket: s3server.Bucket, Endpoint: endpoint, Region: s3server.Region})
 	if err != nil {
 		return 0, err
 	}
@@ -172,6 +173,12 @@ func (b *bench) bareDownload(server *s3server.Server) (float64, error) {
 		return nil
 	}); err != nil {
 		return 0, err
+	}
+	if dir != "" {
+		if dir, err = os.MkdirTemp(dir, "download-"); err != nil {
+			return 0, err
+		}
+		defer os.RemoveAll(dir)
 	}
 	var downloads errgroup.Group
 	downloads.SetLimit(8)
@@ -185,14 +192,29 @@ func (b *bench) bareDownload(server *s3server.Server) (float64, error) {
 					return err
 				}
 				defer body.Close()
-				// The wrapper hides Discard's ReadFrom, whose buffer has only 8 KiB.
-				_, err = io.CopyBuffer(struct{ io.Writer }{io.Discard}, body, make([]byte, 128<<10))
-				return err
+				return consumeBody(body, dir)
 			})
 		}
 	}
 	err = downloads.Wait()
 	return float64(bytes) / mega / time.Since(began).Seconds(), err
+}
+
+// consumeBody writes body to a new, synced file in dir, or discards it if dir is empty.
+func consumeBody(body io.Reader, dir string) error {
+	copyTo := func(w io.Writer) error {
+		// The wrapper hides the writer's ReadFrom, whose buffer is small.
+		_, err := io.CopyBuffer(struct{ io.Writer }{w}, body, make([]byte, 128<<10))
+		return err
+	}
+	if dir == "" {
+		return copyTo(io.Discard)
+	}
+	file, err := os.CreateTemp(dir, "")
+	if err != nil {
+		return err
+	}
+	return errors.Join(copyTo(file), file.Sync(), file.Close())
 }
 
 func directoryStore(dir string) []string {
