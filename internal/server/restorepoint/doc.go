@@ -3,7 +3,8 @@
 //
 // Every broker runs a [Service]. The unfenced broker with the lowest ID is the taker: taker.go decides when it takes a
 // point, and attempt.go has the protocol. Every broker, the taker included, is a participant, which serves the steps of
-// that protocol in participant.go. status.go says how current the backup is.
+// that protocol in participant.go. status.go says how current the backup is, and substitute.go when another
+// broker takes the points because the taker stores none.
 //
 // Every broker also runs a [LinkService], in the files named links*.go. It uses the same hold, but returns each point to the
 // links of other clusters that have asked for it. See docs/design/forced-promotion.md.

@@ -257,6 +257,13 @@ func (p *participant) uploadOne(own *part, c capture) {
 	delete(p.awaited, c.partition.Name())
 }
 
+// isBusy reports whether an attempt has begun, and is neither finished nor abandoned.
+func (p *participant) isBusy() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.current != nil && p.current.ctx.Err() == nil
+}
+
 // awaitedFor returns for how long the points have been waiting for the upload of a partition, or 0.
 func (p *participant) awaitedFor(partition kafka.TopicPartition) time.Duration {
 	p.mu.Lock()

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/chans"
@@ -49,6 +50,8 @@ type Service struct {
 	requested   chan struct{} // signals a new request
 	// slowest is the latest result of holdTogether. It belongs to the goroutine of Run.
 	slowest time.Duration
+	// isSubstitute is set while this broker takes the points in place of the taker. Only the goroutine of Run changes it.
+	isSubstitute atomic.Bool
 
 	mu            sync.Mutex
 	request       *request // nil unless a request awaits its answer
@@ -75,9 +78,12 @@ func (s *Service) Run(ctx context.Context) {
 	defer watching.Wait()
 	watching.Go(func() { s.watch(ctx) })
 	watching.Go(func() { s.sendHeartbeats(ctx) })
+	var watch storeWatch
 	for chans.Sleep(ctx, min(checkInterval, s.interval()/10)) {
-		if s.isTaker() {
-			s.takePoints(ctx)
+		s.isSubstitute.Store(s.mustSubstitute(ctx, &watch))
+		if s.takesPoints() {
+			s.takePoints(ctx, watch.latest)
+			watch = storeWatch{}
 		}
 		s.answer(s.pendingRequest(), extension.CreatedPoint{Obstacle: "another broker takes the restore points now"}, nil)
 	}
@@ -86,7 +92,7 @@ func (s *Service) Run(ctx context.Context) {
 // sendHeartbeats shows in the store that the cluster runs. It has a goroutine of its own, because a point's uploads can take minutes.
 func (s *Service) sendHeartbeats(ctx context.Context) {
 	for range chans.Ticks(ctx, checkInterval) {
-		if s.isTaker() {
+		if s.takesPoints() {
 			s.o.Tier.SendHeartbeat(ctx)
 		}
 	}
@@ -97,14 +103,24 @@ const checkInterval = time.Second
 
 func (s *Service) isTaker() bool { return isTaker(s.o.Image(), s.o.BrokerID) }
 
+// takesPoints reports whether this broker is the taker or its substitute.
+func (s *Service) takesPoints() bool { return s.isTaker() || s.isSubstitute.Load() }
+
 // isTaker reports whether a broker is the unfenced broker with the lowest ID.
-func isTaker(img *metadata.Image, brokerID int32) bool {
+func isTaker(img *metadata.Image, brokerID int32) bool { return rankOf(img, brokerID) == 0 }
+
+// rankOf returns the number of unfenced brokers with a lower ID, or -1 unless the broker is unfenced.
+func rankOf(img *metadata.Image, brokerID int32) (rank int) {
 	for id, broker := range img.Brokers().All() {
-		if !broker.Fenced {
-			return id == brokerID
+		if broker.Fenced {
+			continue
 		}
+		if id == brokerID {
+			return rank
+		}
+		rank++
 	}
-	return false
+	return -1
 }
 
 func (s *Service) backsUp() bool { return s.o.Tier.Settings().BackupInterval > 0 }

@@ -394,6 +394,55 @@ func TestNextBrokerTakesThePointsWhenTheFirstIsFenced(t *testing.T) {
 	})
 }
 
+func TestNextBrokerTakesThePointsForAsLongAsTheFirstCannotUseTheStore(t *testing.T) {
+	for name, fails := range map[string]func(op string) bool{
+		"every request fails": func(string) bool { return true },
+		"only writes fail":    func(op string) bool { return strings.HasPrefix(op, "put") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(t *testing.T, c *cluster) {
+				c.SetFault(func(r tiertest.StoreRequest, do func() error) error {
+					if r.Broker == 1 && fails(r.Op) {
+						return tiertest.ErrStore
+					}
+					return do()
+				})
+				c.write("t")
+				c.write("u")
+				tiertest.Settle(time.Minute + 3*interval)
+				c.expectLatest("t~0 u=1")
+				before, err := c.Bucket.Heartbeat(t.Context())
+				c.Must(err)
+				c.write("u")
+				tiertest.Settle(2 * interval)
+				c.expectLatest("t~0 u=2")
+				if after, err := c.Bucket.Heartbeat(t.Context()); err != nil || after == before {
+					t.Errorf("got the heartbeat %+v (%v), want a later one from broker 2", after, err)
+				}
+
+				c.SetFault(nil)
+				tiertest.Settle(3 * interval)
+				c.expectLatest("t=1 u=2")
+				if c.services[2].takesPoints() {
+					t.Error("broker 2 still takes points, want only broker 1 to take them")
+				}
+			})
+		})
+	}
+}
+
+func TestNoBrokerReplacesATakerThatStoresIncompletePoints(t *testing.T) {
+	run(t, func(t *testing.T, c *cluster) {
+		c.apply(c.Election(-1, metadata.Recovered))
+		for range 180 {
+			tiertest.Settle(time.Second)
+			if c.services[2].takesPoints() {
+				t.Fatal("broker 2 takes points, want only broker 1 to take them")
+			}
+		}
+	})
+}
+
 func TestAttemptCannotHoldTwiceOrWithoutPreparation(t *testing.T) {
 	run(t, func(t *testing.T, c *cluster) {
 		var accepted []bool

@@ -41,6 +41,8 @@ type taker struct {
 	seen *metadata.Image
 	// pause is the last wait after a point that has failed or was incomplete. It is 0 after a success.
 	pause time.Duration
+	// expected is the latest point in the store, unless another broker has stored a point since.
+	expected pointVersion
 }
 
 // schedule has the facts whose change makes a point due at once.
@@ -51,11 +53,11 @@ type schedule struct {
 	storeEpoch int64
 }
 
-// takePoints takes points until ctx is done or another broker is the taker.
-func (s *Service) takePoints(ctx context.Context) {
-	t := &taker{Service: s, writer: s.o.Tier.NewPointWriter()}
+// takePoints takes points until ctx is done or another broker takes them. latest is the point that a substitute has last seen.
+func (s *Service) takePoints(ctx context.Context, latest pointVersion) {
+	t := &taker{Service: s, writer: s.o.Tier.NewPointWriter(), expected: latest}
 	defer t.writer.Close()
-	for ctx.Err() == nil && s.isTaker() {
+	for ctx.Err() == nil && s.takesPoints() {
 		t.takeIfDue(ctx, s.pendingRequest())
 		wait := min(checkInterval, s.interval())
 		if left := time.Until(t.due); left > 0 {
@@ -85,6 +87,13 @@ func (t *taker) takeIfDue(ctx context.Context, r *request) {
 	if r == nil && time.Now().Before(t.due) {
 		return
 	}
+	// A substitute goes on only for as long as it stores each point that is due. Otherwise the next broker gets its turn.
+	before := t.expected
+	defer func() {
+		if t.expected == before {
+			t.isSubstitute.Store(false)
+		}
+	}()
 	if t.restoring(img) {
 		t.setObstacle(errRestoring.Error())
 		t.answer(r, extension.CreatedPoint{}, errRestoring)
@@ -130,6 +139,9 @@ func (t *taker) takePoint(ctx context.Context, r *request) error {
 	if err := t.writer.Begin(ctx); err != nil {
 		return err
 	}
+	if isRelieved := !t.isTaker() && latestOf(t.writer.Points()) != t.expected; isRelieved {
+		return nil
+	}
 	t.o.Tier.SendHeartbeat(ctx) // a restore waits much longer for an owner that has points, but no heartbeat
 	t.noteStoredPoints()
 	if r != nil {
@@ -157,6 +169,7 @@ func (t *taker) takePoint(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
+	t.expected = latestOf(t.writer.Points())
 	t.setObstacle(obstacle)
 	t.planNext(a.instant, obstacle == "")
 	if point.Complete {
