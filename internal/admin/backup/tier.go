@@ -66,6 +66,17 @@ func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (Ti
 	return status, nil
 }
 
+// RestoreEstimate returns how long a restore of the described topics would take on brokers like these. The brokers work at the same
+// time, so that is the estimate of the slowest broker. It is nil if no broker has an estimate.
+func (s TierStatus) RestoreEstimate() (slowest *extension.RestoreEstimate) {
+	for _, b := range s.Brokers {
+		if b.Restore != nil && (slowest == nil || b.Restore.Ms > slowest.Ms) {
+			slowest = b.Restore
+		}
+	}
+	return slowest
+}
+
 // CheckComplete adds to Missing if a broker is fenced, a named topic is unknown or not in the store, or one of its
 // partitions was not reported.
 func (s *TierStatus) CheckComplete(ctx context.Context, client *kgo.Client, topics []string) {

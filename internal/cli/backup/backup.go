@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -54,7 +55,8 @@ func newBackupStatus(e *command.Env) *cobra.Command {
 		Use:   "status [TOPIC...]",
 		Short: "Show until when the cluster is backed up, the connections to the store and the upload lag",
 		Long: `Show until when the cluster is backed up, each broker's connection to the store, and the partitions
-of the given topics or of all that are backed up, tiered or being restored.
+of the given topics or of all that are backed up, tiered or being restored. The time that their restore
+would take is estimated from the speed of the store and of the disks, which each broker measures daily.
 
 UPLOAD LAG is the size of the closed segments that are not uploaded yet. A restore would lose the
 writes after BACKED UP UNTIL. The latest complete restore point sets that time; without backup, it is
@@ -113,6 +115,9 @@ func showTierStatus(e *command.Env, status backup.TierStatus) error {
 		e.PrintLine("The last attempt at a restore point was not complete: %s.", backup.Obstacle)
 	}
 	e.PrintLine("%s", tierVerdict(status, len(failures)))
+	if estimate := status.RestoreEstimate(); estimate != nil {
+		e.PrintLine("%s", describeEstimate(*estimate))
+	}
 	if err := showTierTables(e, status, brokers, partitions, findings); err != nil {
 		return err
 	}
@@ -184,15 +189,34 @@ func tierVerdict(status backup.TierStatus, failures int) string {
 		humanize.Plural(len(status.Partitions), "partition"), humanize.Bytes(lag))
 }
 
+func describeEstimate(estimate extension.RestoreEstimate) string {
+	duration := max(saturate.Millis(estimate.Ms), time.Second)
+	if duration > 2*time.Minute {
+		duration = duration.Round(time.Minute) // seconds would pretend a precision that the estimate lacks
+	}
+	text := fmt.Sprintf("A restore would take about %s on brokers like these: the store responds in %s", humanize.Duration(duration),
+		humanize.Latency(time.Duration(max(estimate.LatencyMicros, 1))*time.Microsecond))
+	if estimate.DiskRate == 0 {
+		return text + "." // the download rate of a small backup says nothing about the network
+	}
+	return fmt.Sprintf("%s, and the slowest broker downloads %s/s and writes %s/s.", text, humanize.Bytes(estimate.DownloadRate),
+		humanize.Bytes(estimate.DiskRate))
+}
+
 // showTierTables prints the brokers and the partitions. If those are many, it prints findings and a row for each topic.
 func showTierTables(
 	e *command.Env, status backup.TierStatus, brokers, partitions command.Table, findings []command.PartitionFinding,
 ) error {
 	if e.Output == "json" {
+		var restoreMs int64
+		if estimate := status.RestoreEstimate(); estimate != nil {
+			restoreMs = estimate.Ms
+		}
 		return e.JSON(struct {
-			Backup *backup.Backup `json:"backup,omitempty"`
+			Backup    *backup.Backup `json:"backup,omitempty"`
+			RestoreMs int64          `json:"estimatedRestoreMs,omitempty"`
 			backup.TierStatus
-		}{status.Backup(), status})
+		}{status.Backup(), restoreMs, status})
 	}
 	if len(status.Brokers) > 0 {
 		if err := e.Show(nil, brokers); err != nil {

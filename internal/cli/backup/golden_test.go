@@ -23,6 +23,9 @@ func backedUpStatus(lag time.Duration) backup.TierStatus {
 	status := backup.TierStatus{
 		Brokers: []backup.TierBroker{{Broker: 1, TierBroker: extension.TierBroker{
 			Enabled: true, URL: "s3://archive/kafka", RecoveryPoint: transcript.Ago(lag), BackupIntervalMs: 300_000,
+			Restore: &extension.RestoreEstimate{Ms: 187_000, Objects: 400_000, RestoreSpeed: extension.RestoreSpeed{
+				LatencyMicros: 31_000, DownloadRate: 450e6, DiskRate: 125e6,
+			}},
 		}}},
 		Partitions: transcript.Each(200, func(i int32) extension.TierPartition {
 			return extension.TierPartition{

@@ -56,6 +56,25 @@ type TierBroker struct {
 	// That check has read CheckedBytes.
 	CheckedAt    int64 `json:"checkedAt,omitempty"`
 	CheckedBytes int64 `json:"checkedBytes,omitempty"`
+	// Restore is nil until the broker has measured its speed, which needs a partition with uploaded records.
+	Restore *RestoreEstimate `json:"restore,omitempty"`
+}
+
+// RestoreEstimate says how long a broker like this one would take to restore its replicas of the requested topics.
+type RestoreEstimate struct {
+	Ms int64 `json:"ms"`
+	// Objects is about the number of objects of the partitions that the broker leads.
+	Objects int64 `json:"objects"`
+	RestoreSpeed
+}
+
+// RestoreSpeed is what a broker has measured on a sample of its backup.
+type RestoreSpeed struct {
+	// LatencyMicros is the time in which the store responds to a read of one byte.
+	LatencyMicros int64 `json:"storeLatencyMicros"`
+	// The rates are bytes per second: of parallel downloads, and of synced writes. DiskRate is 0 for a small backup.
+	DownloadRate int64 `json:"downloadBytesPerSecond"`
+	DiskRate     int64 `json:"diskBytesPerSecond,omitempty"`
 }
 
 // TierPartition is a leader's view of a partition in the store. Unknown offsets and times are -1.

@@ -56,6 +56,9 @@ func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.
 	selected := func(topic string) bool {
 		return wanted[topic] || (len(names) == 0 && permitsTopic(r, security.Describe, topic))
 	}
+	if status.Broker != nil {
+		status.Broker.Restore = a.Tier.EstimateRestore(selected)
+	}
 	for _, p := range a.Tier.Problems(selected) {
 		if status.Broker == nil {
 			p.Detail = ""

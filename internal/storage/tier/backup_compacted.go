@@ -24,7 +24,7 @@ const (
 	// before its replacement is even uploaded.
 	rewriteFactor = 1.5
 	// A copy with more than pageEntries objects is also rewritten if the log has less than smallObjectBytes for each,
-	// because a restore takes two requests per object.
+	// because a restore takes a request for each object.
 	smallObjectBytes = 256 << 10
 )
 

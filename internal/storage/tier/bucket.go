@@ -140,36 +140,46 @@ func (b Bucket) Page(ctx context.Context, p kafka.TopicIDPartition, page Entry) 
 // Entries returns all entries of m, oldest first. It reads every page.
 func (b Bucket) Entries(ctx context.Context, p kafka.TopicIDPartition, m *Manifest) ([]Entry, error) {
 	var all []Entry
-	for _, page := range m.Pages {
-		entries, err := b.Page(ctx, p, page)
-		if err != nil {
-			return nil, err
-		}
+	read := func(ctx context.Context, page Entry) ([]Entry, error) { return b.Page(ctx, p, page) }
+	err := inOrder(ctx, m.Pages, requestsAhead, read, func(_ Entry, entries []Entry) error {
 		all = append(all, entries...)
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
 	return append(all, m.Entries...), nil
 }
 
 // Trailer reads the trailer of an entry that is not Lost.
 func (b Bucket) Trailer(ctx context.Context, p kafka.TopicIDPartition, e Entry) (*Trailer, error) {
-	t, key := &Trailer{}, b.Key(p, e.Object)
 	if e.isPlaceholder() {
 		return nil, fmt.Errorf("no object has offsets %d to %d (%w)", e.Start, e.End-1, ErrNotFound)
 	}
+	var t *Trailer
 	var data bytes.Buffer
+	key := b.Key(p, e.Object)
 	err := b.copyRange(ctx, &data, key, e.Size, e.TrailerSize)
 	if err == nil {
-		err = document.Decode(data.Bytes(), t)
+		t, err = decodeTrailer(e, data.Bytes())
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the trailer of %s: %w", key, err)
+	}
+	return t, nil
+}
+
+func decodeTrailer(e Entry, data []byte) (*Trailer, error) {
+	t := &Trailer{}
+	if err := document.Decode(data, t); err != nil {
+		return nil, err
 	}
 	// The entry of an object that was found by listing has no offsets yet.
 	hasOffsets := e.End > 0
 	coversEntry := t.Start <= e.Start && e.End <= t.End
-	if err == nil && hasOffsets && !coversEntry {
+	if hasOffsets && !coversEntry {
 		// The trailer is intact, but another object was copied to this key.
-		err = fmt.Errorf("%w: it has offsets %d to %d", ErrCorrupt, t.Start, t.End-1)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read the trailer of %s: %w", key, err)
+		return nil, fmt.Errorf("%w: it has offsets %d to %d", ErrCorrupt, t.Start, t.End-1)
 	}
 	return t, nil
 }
@@ -178,8 +188,8 @@ func (b Bucket) Trailer(ctx context.Context, p kafka.TopicIDPartition, e Entry) 
 func (b Bucket) Chunk(ctx context.Context, p kafka.TopicIDPartition, e Entry, c Chunk, w io.Writer) error {
 	key, sum := b.Key(p, e.Object), newChecksum()
 	err := b.copyRange(ctx, io.MultiWriter(w, sum), key, c.Position, c.Size)
-	if err == nil && sum.Sum32() != c.CRC32C {
-		err = fmt.Errorf("%w: checksum is %08x, want %08x", ErrCorrupt, sum.Sum32(), c.CRC32C)
+	if err == nil {
+		err = c.verify(sum.Sum32())
 	}
 	if err != nil {
 		return fmt.Errorf("read offsets %d to %d of %s: %w", c.Start, c.End-1, key, err)
@@ -193,8 +203,11 @@ func (b Bucket) copyRange(ctx context.Context, w io.Writer, key string, position
 		return err
 	}
 	defer r.Close()
-	const maxBuffer = 128 << 10
-	buffer := make([]byte, max(1, min(length, maxBuffer))) // CopyBuffer panics on an empty one
+	var buffer []byte
+	if _, readsDirectly := w.(io.ReaderFrom); !readsDirectly {
+		const maxBuffer = 128 << 10
+		buffer = make([]byte, max(1, min(length, maxBuffer))) // CopyBuffer panics on an empty one
+	}
 	n, err := io.CopyBuffer(w, io.LimitReader(r, length), buffer)
 	if err == nil && n < length {
 		// The store has ended the response without an error, so the object is shorter than it was uploaded.

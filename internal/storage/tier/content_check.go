@@ -20,9 +20,12 @@ import (
 // the partitions that it leads, in the order of their keys. It stops at a limit, and goes on from there the next time.
 
 const (
-	// A content check ends with the object that reaches either limit.
-	maxCheckedBytes   = 1 << 30
-	maxCheckedObjects = 10_000
+	// checksPerPass is the number of checks that read a large backup once, which takes a month by default. A pass takes up
+	// to twice as many if some partitions have most of the bytes, and others most of the objects.
+	checksPerPass = 30
+	// A smaller backup is read more often, because no check has lower limits than these.
+	minCheckedBytes   = 1 << 30
+	minCheckedObjects = 10_000
 	// firstCheckDelay gives a broker that has started the time for its first uploads.
 	firstCheckDelay = 10 * time.Minute
 )
@@ -50,16 +53,23 @@ type checker struct {
 	m *Manager
 	checkState
 	isLoaded bool
-	// bytes and objects count what the current check has read. They outlast a failed attempt, so that retries stay within the limits.
-	bytes, objects int64
+	// The current check ends with the object with which read reaches either part of limit. Both are zero between two checks. They
+	// outlast a failed attempt, so that retries stay within the limit.
+	read, limit amount
 }
 
-// CheckContents checks the contents of the store periodically, until ctx is done.
+type amount struct{ bytes, objects int64 }
+
+// CheckContents checks the contents of the store and measures its speed periodically, until ctx is done.
 func (m *Manager) CheckContents(ctx context.Context) {
 	c, task := &checker{m: m}, task{m: m}
 	defer task.stop()
 	firstDue := time.Now().Add(min(firstCheckDelay, m.o.OrphanInterval))
 	for pause := time.Second; sleep(ctx, pause) == nil; {
+		if err := m.measureSpeedIfDue(ctx); err != nil {
+			// The check reports what is wrong with the store, and must not be kept from that.
+			m.o.Logger.Debug("the speed of a restore could not be measured", "error", err)
+		}
 		err := c.step(ctx, !time.Now().Before(firstDue))
 		if err != nil {
 			err = fmt.Errorf("check the contents of the store: %w", err)
@@ -98,6 +108,11 @@ func (c *checker) step(ctx context.Context, mayCheck bool) error {
 	if !mayCheck || m.o.Now().Sub(time.UnixMilli(c.Time)).Abs() < m.o.OrphanInterval {
 		return nil
 	}
+	if c.limit == (amount{}) {
+		if err := c.chooseLimit(ctx, led); err != nil {
+			return err
+		}
+	}
 	for _, p := range led {
 		if err := c.checkPartition(ctx, p); err != nil {
 			return err
@@ -106,13 +121,31 @@ func (c *checker) step(ctx context.Context, mayCheck bool) error {
 	if !c.isAtLimit() {
 		c.After = ""
 	}
-	c.Time, c.Bytes = m.o.Now().UnixMilli(), c.bytes
-	c.bytes, c.objects = 0, 0
+	c.Time, c.Bytes = m.o.Now().UnixMilli(), c.read.bytes
+	c.read, c.limit = amount{}, amount{}
 	return m.bucket.Store.Put(ctx, key, BodyOf(document.Encode(c.checkState)))
 }
 
+// chooseLimit lists the partitions, because their manifests do not show the size of the history.
+func (c *checker) chooseLimit(ctx context.Context, led []claimedPartition) error {
+	var total amount
+	list := func(ctx context.Context, p claimedPartition) (listing, error) { return c.m.bucket.list(ctx, p.id) }
+	err := inOrder(ctx, led, maxDownloads, list, func(_ claimedPartition, listed listing) error {
+		for _, object := range listed {
+			total.bytes += object.Size
+			total.objects++
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	c.limit = amount{max(minCheckedBytes, total.bytes/checksPerPass), max(minCheckedObjects, total.objects/checksPerPass)}
+	return nil
+}
+
 func (c *checker) isAtLimit() bool {
-	return c.bytes >= maxCheckedBytes || c.objects >= maxCheckedObjects
+	return c.read.bytes >= c.limit.bytes || c.read.objects >= c.limit.objects
 }
 
 // claimedPartition is a partition with the manifest that its leader has claimed, and the prefix of its keys.
@@ -181,8 +214,8 @@ func (c *checker) checkPartition(ctx context.Context, p claimedPartition) error 
 			return err
 		}
 		c.After = p.prefix + name
-		c.bytes += listed[name].Size
-		c.objects++
+		c.read.bytes += listed[name].Size
+		c.read.objects++
 	}
 	return nil
 }

@@ -8,6 +8,7 @@
 // uploads to all topics and to active segments, and download.go restores from them; see docs/design/backup.md.
 // capture.go uploads a log as it was at a restore point, history.go keeps what earlier points need, and manifest_at.go
 // finds it. content_check.go reads the objects back, and heartbeat.go shows a restore that the owner still runs.
+// read_ahead.go reads a whole log with concurrent requests, and restore_time.go estimates how long a restore takes.
 //
 // # Invariants
 //

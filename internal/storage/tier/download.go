@@ -1,13 +1,11 @@
 package tier
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"math"
 	"slices"
-	"sync"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
@@ -27,9 +25,6 @@ import (
 const (
 	// maxDownloads is the number of partitions that a broker restores at once.
 	maxDownloads = 8
-	// chunksAhead and trailersAhead are the numbers of concurrent requests for one partition.
-	chunksAhead   = 4
-	trailersAhead = 16
 	// copiedProducerIDs is added to the producer IDs in a copy. The producers may still be running, and a rehearsal
 	// issues their IDs again. Their first batches would otherwise be taken for duplicates, or rejected.
 	copiedProducerIDs = 1 << 56
@@ -48,6 +43,8 @@ type download struct {
 	epochs   leaderepoch.Cache // of manifest
 	// end is the log end offset.
 	end int64
+	// unsynced counts the bytes since the last append that has waited for a sync.
+	unsynced int
 }
 
 // restore lets an Elected replica lead once it has the records of source. It can be repeated after any failure.
@@ -141,6 +138,11 @@ func (d *download) downloadRecords() error {
 		return err
 	} else if err != nil {
 		return err
+	}
+	if d.isCopy() {
+		if err := d.storeHolesOfCopy(&restoredLog{}); err != nil {
+			return err
+		}
 	}
 	if err := d.prepareLog(local); err != nil {
 		return err
@@ -320,90 +322,30 @@ func (d *download) prepareLog(local localLog) error {
 
 // appendAll appends the records of the source from the log end offset on.
 func (d *download) appendAll() error {
-	for _, page := range entriesFrom(d.manifest.Pages, d.end) {
-		entries, err := d.m.bucket.Page(d.ctx, d.from, page)
-		if err == nil {
-			err = d.appendEntries(entries)
-		}
-		if err != nil {
-			return err
-		}
+	rest := &Manifest{Pages: entriesFrom(d.manifest.Pages, d.end), Entries: d.manifest.Entries}
+	entries, err := d.m.bucket.Entries(d.ctx, d.from, rest)
+	if err != nil {
+		return err
 	}
-	if err := d.appendEntries(d.manifest.Entries); err != nil {
+	chunks, err := d.m.bucket.chunksOf(d.ctx, d.from, entries, d.end)
+	if err != nil {
+		return err
+	}
+	if err := d.m.bucket.readChunks(d.ctx, d.from, chunks, d.m.awaitFetchQuota, d.appendChunk); err != nil {
 		return err
 	}
 	// If the last offsets have no record, the log must still not assign them again.
 	return d.append(d.emptyBatches(d.manifest.End()))
 }
 
-// entryChunk is a chunk of an entry.
-type entryChunk struct {
-	Chunk
-	entry Entry
-}
-
-// unreadableError is a failure to read a part of an object. It matches both the *Damage, if any, and the store's error.
-type unreadableError struct {
-	error
-	cause error
-}
-
-func (e unreadableError) Unwrap() []error { return []error{e.error, e.cause} }
-
-// chunksOf returns the chunks of the entries that have offsets from the offset from on.
-func (b Bucket) chunksOf(ctx context.Context, id kafka.TopicIDPartition, entries []Entry, from int64) ([]entryChunk, error) {
-	var chunks []entryChunk
-	entries = slices.DeleteFunc(slices.Clone(entriesFrom(entries, from)), Entry.Lost)
-	readTrailer := func(ctx context.Context, e Entry) (*Trailer, error) {
-		t, err := b.Trailer(ctx, id, e)
-		if err != nil {
-			return nil, unreadableError{asDamage(err, e, e.offsets()), err}
-		}
-		return t, nil
-	}
-	err := inOrder(ctx, entries, trailersAhead, readTrailer, func(e Entry, t *Trailer) error {
-		for _, c := range t.chunksFrom(max(from, e.Start)) {
-			if c.Start < e.End { // the object of a partial entry continues beyond it
-				chunks = append(chunks, entryChunk{c, e})
-			}
-		}
-		return nil
-	})
-	return chunks, err
-}
-
-func (d *download) appendEntries(entries []Entry) error {
-	chunks, err := d.m.bucket.chunksOf(d.ctx, d.from, entries, d.end)
-	if err != nil {
-		return err
-	}
-	return inOrder(d.ctx, chunks, chunksAhead, d.readChunk, func(c entryChunk, data *bytes.Buffer) error {
-		defer chunkBuffers.Put(data)
-		return d.appendChunk(c, data.Bytes())
-	})
-}
-
-// chunkBuffers has the buffers of downloads. A new one for each chunk would cost a quarter of the CPU time, in page faults.
-var chunkBuffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
-
-func (d *download) readChunk(ctx context.Context, c entryChunk) (*bytes.Buffer, error) {
-	for !d.m.fetchQuota.take(c.Size, d.m.Settings().FetchRate) {
+// awaitFetchQuota waits until Settings.FetchRate allows a download of n bytes.
+func (m *Manager) awaitFetchQuota(ctx context.Context, n int64) error {
+	for !m.fetchQuota.take(n, m.Settings().FetchRate) {
 		if err := sleep(ctx, PollInterval); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	return d.m.bucket.readChunk(ctx, d.from, c)
-}
-
-// readChunk downloads a chunk into a buffer from chunkBuffers.
-func (b Bucket) readChunk(ctx context.Context, id kafka.TopicIDPartition, c entryChunk) (*bytes.Buffer, error) {
-	data := chunkBuffers.Get().(*bytes.Buffer)
-	data.Reset()
-	data.Grow(int(min(max(c.Size, 0), MaxDocumentBytes)))
-	if err := b.Chunk(ctx, id, c.entry, c.Chunk, data); err != nil {
-		return nil, unreadableError{asDamage(err, c.entry, offsetRange{c.Start, c.End}), err}
-	}
-	return data, nil
+	return nil
 }
 
 // appendChunk appends the batches of a chunk that belong to the restored log.
@@ -465,7 +407,14 @@ func (d *download) append(batches []byte) error {
 				return err
 			}
 		}
-		if _, err := l.AppendAsFollower(batches, d.role.LeaderEpoch); err != nil {
+		// With flush.messages=1, each small object would wait for a sync, although only the sync in endTransactions matters.
+		// Without any wait, the download would get ahead of the disk, and the syncs of producers would queue behind it.
+		appendToLog := l.AppendAsFollowerDeferred
+		d.unsynced += len(batches)
+		if d.unsynced >= chunkSize {
+			appendToLog, d.unsynced = l.AppendAsFollower, 0
+		}
+		if _, err := appendToLog(batches, d.role.LeaderEpoch); err != nil {
 			return err
 		}
 		return hideBelow(l, start)
@@ -548,40 +497,4 @@ func (d *download) committedAt(end int64, local []log.ProducerState) (producers 
 		}
 	}
 	return producers, err
-}
-
-// inOrder loads up to ahead items concurrently, and passes each result to use in the order of the items. It returns
-// the first error in that order.
-func inOrder[Item, Result any](
-	ctx context.Context, items []Item, ahead int,
-	load func(context.Context, Item) (Result, error), use func(Item, Result) error,
-) error {
-	type outcome struct {
-		result Result
-		err    error
-	}
-	var loading sync.WaitGroup
-	defer loading.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	var queue []chan outcome
-	for i, item := range items {
-		for next := i + len(queue); len(queue) < ahead && next < len(items); next++ {
-			done := make(chan outcome, 1)
-			queue = append(queue, done)
-			loading.Go(func() {
-				result, err := load(ctx, items[next])
-				done <- outcome{result, err}
-			})
-		}
-		loaded := <-queue[0]
-		queue = queue[1:]
-		if loaded.err != nil {
-			return loaded.err
-		}
-		if err := use(item, loaded.result); err != nil {
-			return err
-		}
-	}
-	return nil
 }

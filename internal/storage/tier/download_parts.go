@@ -39,17 +39,21 @@ func (d *download) downloadParts() error {
 	}
 	defer d.m.downloads.release()
 	parts := d.parts()
+	var restored restoredLog
 	for _, part := range parts {
 		local, err := d.localLog()
 		if err != nil {
 			return err
 		}
-		if local.end >= part.To {
-			continue // an earlier attempt or an earlier leader has appended it
-		}
 		d.manifest, err = d.m.bucket.ManifestOfPart(d.ctx, d.from, part)
 		if err != nil {
 			return err
+		}
+		if err := d.storeHolesOfCopy(&restored); err != nil {
+			return err
+		}
+		if local.end >= part.To {
+			continue // an earlier attempt or an earlier leader has appended it
 		}
 		d.epochs, d.end = d.manifest.remote().Epochs, local.end
 		if part == parts[0] {

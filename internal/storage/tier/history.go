@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -176,7 +177,7 @@ func (b Bucket) readHistory(ctx context.Context, p kafka.TopicIDPartition, liste
 		var referenced contents
 		m, _, err := b.manifestNamed(ctx, p, s.name)
 		if err == nil {
-			referenced, err = m.contents(readPage)
+			referenced, err = m.contents(ctx, 1, readPage)
 		}
 		if err != nil && !damaged(err) {
 			return h, err
@@ -194,17 +195,24 @@ func (b Bucket) readHistory(ctx context.Context, p kafka.TopicIDPartition, liste
 	return h, nil
 }
 
-// sharedPages returns a pageReader that reads a page only once. Consecutive saved manifests have mostly the same pages.
+// sharedPages returns a pageReader that reads a page only once. Consecutive saved manifests have mostly the same pages. The
+// reader is safe for concurrent use.
 func (b Bucket) sharedPages(ctx context.Context, p kafka.TopicIDPartition) pageReader {
+	var mu sync.Mutex
 	read := map[string][]Entry{}
 	return func(page Entry) ([]Entry, error) {
+		mu.Lock()
+		entries, ok := read[page.Object]
+		mu.Unlock()
 		// Retention raises the start of a page's summary, and Bucket.Page omits the entries below it.
-		if entries, ok := read[page.Object]; ok && entries[0].Start <= page.Start {
+		if ok && entries[0].Start <= page.Start {
 			return entriesFrom(entries, page.Start), nil
 		}
 		entries, err := b.Page(ctx, p, page)
 		if err == nil {
+			mu.Lock()
 			read[page.Object] = entries
+			mu.Unlock()
 		}
 		return entries, err
 	}
@@ -333,7 +341,7 @@ func (s manifestSearch) historyNeededBy(point *Point) (map[string]bool, error) {
 	if err != nil {
 		return nil, err
 	}
-	needed, err := whole.contents(s.readPage)
+	needed, err := whole.contents(s.ctx, 1, s.readPage)
 	needed.objects[source.name] = true
 	for _, e := range found.Entries { // some may be the replacements of damaged objects
 		needed.objects[e.Object] = true
@@ -475,7 +483,7 @@ func (b Bucket) damageInHistory(
 		} else if err != nil {
 			return nil, err
 		}
-		referenced, err := m.contents(readPage)
+		referenced, err := m.contents(ctx, 1, readPage)
 		if err != nil {
 			return nil, err
 		}

@@ -98,6 +98,7 @@ type Manager struct {
 	// emptyClusterWait is why applications wait for as long as the cluster is empty, or nil; see LookForBackup.
 	emptyClusterWait atomic.Pointer[string]
 	heartbeatSent    atomic.Pointer[time.Time]
+	speed            atomic.Pointer[speedSample]
 
 	mu          sync.Mutex
 	partitions  map[*Partition]bool
@@ -121,6 +122,7 @@ func New(o Options) *Manager {
 		probeErr: errors.New("the store has not responded to the probe yet"),
 	}
 	m.heartbeatSent.Store(&time.Time{})
+	m.speed.Store(&speedSample{})
 	m.admission.turn = make(slots, 1)
 	m.knownPoints.turn = make(slots, 1)
 	m.bucket = Bucket{m.meter, o.Bucket.ClusterID}

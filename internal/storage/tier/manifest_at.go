@@ -1,7 +1,6 @@
 package tier
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -169,7 +168,7 @@ func (s manifestSearch) cutToPosition(whole *Manifest, at Position) (*Manifest, 
 	if !whole.spans(at) {
 		return nil, nil
 	}
-	referenced, err := whole.contents(s.readPage)
+	referenced, err := whole.contents(s.ctx, requestsAhead, s.readPage)
 	if err != nil {
 		return nil, err
 	}
@@ -252,7 +251,7 @@ func (b Bucket) Holes(ctx context.Context, id kafka.TopicIDPartition, m *Manifes
 	if err != nil {
 		return nil, err
 	}
-	referenced, err := b.contents(ctx, id, m)
+	referenced, err := m.contents(ctx, requestsAhead, b.sharedPages(ctx, id))
 	if err != nil {
 		return nil, err
 	}
@@ -288,7 +287,7 @@ var errGivenUp = errors.New("lost in an unclean election or repair")
 
 // Batches yields the batches of m in order, and skips offsets that were given up. A batch is valid until the next one is
 // yielded. The first may begin below m.LogStart. An error ends the sequence, and is a *Damage if an object is missing
-// or corrupt. Batches holds at most five chunks of about 4 MiB in memory.
+// or corrupt. Batches holds about 16 MiB in memory.
 func (b Bucket) Batches(ctx context.Context, id kafka.TopicIDPartition, m *Manifest) iter.Seq2[record.Batch, error] {
 	return func(yield func(record.Batch, error) bool) {
 		stopped := errors.New("the caller needs no further batch")
@@ -315,10 +314,9 @@ func (b Bucket) eachBatch(
 	if err != nil {
 		return err
 	}
-	read := func(ctx context.Context, c entryChunk) (*bytes.Buffer, error) { return b.readChunk(ctx, id, c) }
-	return inOrder(ctx, chunks, chunksAhead, read, func(c entryChunk, data *bytes.Buffer) error {
-		defer chunkBuffers.Put(data)
-		for batch, err := range record.Batches(data.Bytes()) {
+	unlimited := func(context.Context, int64) error { return nil }
+	return b.readChunks(ctx, id, chunks, unlimited, func(c entryChunk, data []byte) error {
+		for batch, err := range record.Batches(data) {
 			if err != nil {
 				return asDamage(fmt.Errorf("%w: %w", ErrCorrupt, err), c.entry, offsetRange{c.Start, c.End})
 			}

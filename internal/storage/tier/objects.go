@@ -371,20 +371,28 @@ type contents struct {
 
 // contents reads every page of m.
 func (b Bucket) contents(ctx context.Context, p kafka.TopicIDPartition, m *Manifest) (contents, error) {
-	return m.contents(func(page Entry) ([]Entry, error) { return b.Page(ctx, p, page) })
+	return m.contents(ctx, 1, func(page Entry) ([]Entry, error) { return b.Page(ctx, p, page) })
 }
 
-func (m *Manifest) contents(read pageReader) (contents, error) {
+// contents reads up to ahead pages concurrently. Only a restore needs more than one, and the periodic checks of thousands of
+// partitions must not multiply their requests.
+func (m *Manifest) contents(ctx context.Context, ahead int, read pageReader) (contents, error) {
 	c := contents{objects: map[string]bool{}}
-	for _, page := range m.Pages {
+	load := func(_ context.Context, page Entry) (contents, error) {
 		entries, err := read(page)
 		if damaged(err) {
-			c.unreadable = append(c.unreadable, page.damage(err))
-		} else if err != nil {
-			return c, err
+			return contents{unreadable: []Damage{page.damage(err)}}, nil
 		}
-		c.entries = append(c.entries, entries...)
+		return contents{entries: entries}, err
+	}
+	err := inOrder(ctx, m.Pages, ahead, load, func(page Entry, ofPage contents) error {
+		c.entries = append(c.entries, ofPage.entries...)
+		c.unreadable = append(c.unreadable, ofPage.unreadable...)
 		c.objects[page.Object] = true
+		return nil
+	})
+	if err != nil {
+		return c, err
 	}
 	c.entries = append(c.entries, m.Entries...)
 	for _, e := range c.entries {

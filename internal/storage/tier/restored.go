@@ -17,7 +17,7 @@ const restoredPrefix = "restored-"
 // restoredLog describes the log with which a leader began after a restore. The segment objects show neither which records
 // the restore has abandoned nor which it lacked. It is an object of its own, so that it outlasts the manifest.
 type restoredLog struct {
-	// End, Epochs, Producers and Aborted come from the restored Manifest.
+	// End, Epochs, Producers and Aborted come from the restored Manifest. A copy has none of them, because it takes over no objects.
 	End       int64               `json:"end"`
 	Epochs    []leaderepoch.Entry `json:"epochs,omitempty"`
 	Producers []byte              `json:"producers,omitempty"`
@@ -42,16 +42,44 @@ func parseRestoredName(name string) (leaderEpoch int32, ok bool) {
 // storeRestoredLog describes the claimed manifest. Each attempt repeats it, because a repair may have given up more records.
 func (d *download) storeRestoredLog() error {
 	m := d.manifest
-	holes, err := d.m.bucket.Holes(d.ctx, d.id, m)
-	if err != nil {
+	restored := restoredLog{End: m.End(), Epochs: m.Epochs, Producers: m.Producers, Aborted: m.AbortedByRestore}
+	if err := d.addHoles(&restored); err != nil {
 		return err
 	}
-	restored := restoredLog{End: m.End(), Epochs: m.Epochs, Producers: m.Producers, Aborted: m.AbortedByRestore}
+	return d.writeRestoredLog(restored)
+}
+
+// storeHolesOfCopy adds the holes of the manifest to restored, and stores that in the backup of a copy. The copy's own objects have
+// only empty batches there, which a later restore would take for complete.
+func (d *download) storeHolesOfCopy(restored *restoredLog) error {
+	if d.m.o.ReadOnly || !d.topicConfig().uploads() {
+		return nil
+	}
+	if err := d.addHoles(restored); err != nil || len(restored.Holes) == 0 {
+		return err
+	}
+	if err := d.m.writable(d.ctx); err != nil {
+		return err
+	}
+	// Without the definition, nobody would remove the object if the copy is deleted before its first upload.
+	if err := d.m.defineTopic(d.ctx, d.id.TopicID); err != nil {
+		return err
+	}
+	return d.writeRestoredLog(*restored)
+}
+
+// addHoles adds the offsets of the manifest whose records were given up.
+func (d *download) addHoles(restored *restoredLog) error {
+	holes, err := d.m.bucket.Holes(d.ctx, d.from, d.manifest)
 	for _, hole := range holes {
 		if wasGivenUp := hole.Object == ""; wasGivenUp {
 			restored.Holes = appendRange(restored.Holes, offsetRange{hole.From, hole.To})
 		}
 	}
+	return err
+}
+
+func (d *download) writeRestoredLog(restored restoredLog) error {
 	key := d.m.bucket.Key(d.id, fmt.Sprint(restoredPrefix, d.role.LeaderEpoch))
 	// The write is conditional, so that a delayed write of an earlier attempt cannot replace it.
 	version, err := d.m.bucket.Read(d.ctx, key, &restoredLog{})

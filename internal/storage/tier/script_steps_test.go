@@ -167,7 +167,7 @@ var actions = map[string]func(step) (string, error){
 	},
 	// Each check is that of a new process, which reaches its limit after so many objects.
 	"check-contents": func(s step) (string, error) {
-		c := &checker{m: s.manager, objects: maxCheckedObjects - s.option("objects", maxCheckedObjects)}
+		c := &checker{m: s.manager, limit: amount{minCheckedBytes, s.option("objects", minCheckedObjects)}}
 		return "", c.step(s.t.Context(), true)
 	},
 	"keep-local": func(s step) (string, error) {

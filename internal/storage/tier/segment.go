@@ -2,6 +2,7 @@ package tier
 
 import (
 	"encoding/binary"
+	"fmt"
 	"hash"
 	"hash/crc32"
 	"io"
@@ -169,6 +170,14 @@ func (c *Chunk) add(b record.Batch) {
 	c.End = b.NextOffset()
 	c.MaxTimestamp = max(c.MaxTimestamp, b.MaxTimestamp())
 	c.CRC32C = crc32.Update(c.CRC32C, castagnoli, b)
+}
+
+// verify returns ErrCorrupt unless sum is the checksum of the chunk.
+func (c *Chunk) verify(sum uint32) error {
+	if sum != c.CRC32C {
+		return fmt.Errorf("%w: checksum is %08x, want %08x", ErrCorrupt, sum, c.CRC32C)
+	}
+	return nil
 }
 
 // joined reads head followed by tail.
