@@ -308,6 +308,46 @@ func TestACorruptRecordThatOnlyTheHistoryHasIsAFindingUntilItIsGivenUp(t *testin
 	}, checksEveryMinute)
 }
 
+func TestTheBackupOfACopyNamesTheHoleOfItsSource(t *testing.T) {
+	for name, options := range map[string]restore.Options{"orders-copy": {As: "orders-copy"}, "orders": {Replace: true}} {
+		t.Run(name, func(t *testing.T) {
+			withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
+				partition := kafka.TopicIDPartition{TopicID: topicID(c, "orders")}
+				_, err := c.Admin.DeleteRecords(t.Context(), kadm.Offsets{"orders": {0: {Topic: "orders", At: 2}}})
+				c.Must(err)
+				takePoint(c, "trimmed")
+				c.Must(bucketOf(c).Store.Delete(t.Context(), objectsOf(c, bucketOf(c).Key(partition, ""), ".segment")))
+				_, err = bucketOf(c).Repair(t.Context(), partition, tier.RepairOptions{Progress: func(int64) {}})
+				c.Must(err)
+				options.Topics, options.Point, options.AcceptLoss = []string{"orders"}, "orders", true
+				c.Must(runRestore(c, options))
+
+				takePoint(c, "with-copy")
+				err = runRestore(c, restore.Options{Topics: []string{name}, As: "again", Point: "with-copy"})
+				expectError(t, err, name+"-0 has a hole")
+			})
+		})
+	}
+}
+
+func TestATransactionThatBeginsAfterTheLastCheckCannotCommitWithoutItsRecords(t *testing.T) {
+	withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
+		c.CreateTopic("audit", 0)
+		planned, err := restore.Plan(t.Context(), c.Client, bucketOf(c), restore.Options{
+			Topics: []string{"orders"}, Point: "orders", Replace: true, WithoutUndo: true, Progress: func(string, int, int) {},
+		})
+		c.Must(err)
+		producer := c.NewClient(kgo.TransactionalID("late"))
+		c.Must(producer.BeginTransaction())
+		c.Must(producer.ProduceSync(t.Context(), &kgo.Record{Topic: "orders"}, &kgo.Record{Topic: "audit"}).FirstErr())
+		c.Must(errors.Join(planned.Run(t.Context()), errors.Join(planned.Failed...)))
+		if producer.EndTransaction(t.Context(), kgo.TryCommit) == nil {
+			t.Error("the transaction has committed only its record in audit, want it aborted")
+		}
+		expectError(t, errors.New(strings.Join(planned.Warnings, "; ")), "the transaction of late")
+	})
+}
+
 // archivingStore has moved the records to a storage class from which they cannot be read.
 type archivingStore struct {
 	tier.Store

@@ -53,6 +53,7 @@ func (r *Restore) Run(ctx context.Context) error {
 		r.rewindGroups,
 		r.createTopics,
 		r.awaitMetadata,
+		r.abortLateTransactions,
 		r.commitOffsets,
 		r.awaitLeaders,
 		r.checkEnds,

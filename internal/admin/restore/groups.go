@@ -3,14 +3,15 @@ package restore
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/applications"
@@ -308,27 +309,69 @@ func (r *Restore) checkNoOpenTransactions(ctx context.Context) error {
 	if len(replaced) == 0 {
 		return nil
 	}
-	request := kmsg.NewPtrListTransactionsRequest()
-	request.StateFilters = []string{"Ongoing"}
-	open, missing, err := transactions.New(r.client).List(ctx, request)
-	if err = cmp.Or(err, missing); err != nil {
+	open, err := r.openTransactionsIn(ctx, replaced)
+	if err != nil || len(open) == 0 {
 		return err
 	}
 	var writers []string
-	for _, listed := range open {
-		described, err := kadm.NewClient(r.client).DescribeTransactions(ctx, listed.ID)
-		if err = cmp.Or(err, described[listed.ID].Err); err != nil {
-			return admin.WrapError("describe transaction "+listed.ID, err)
+	for _, t := range open {
+		writers = append(writers, t.ID)
+	}
+	return fmt.Errorf("the restore replaces topics that have open transactions: %s; stop their applications, wait until "+
+		"`stele txn list` no longer shows them as Ongoing, and run the command again", someNames(writers))
+}
+
+// abortLateTransactions aborts the transactions that have begun in a replaced topic since checkNoOpenTransactions. A failure does not
+// stop the restore, because the topics are already replaced.
+func (r *Restore) abortLateTransactions(ctx context.Context) error {
+	if !r.o.Replace {
+		return nil
+	}
+	// replacedNames would lack the topics that an interrupted run has replaced.
+	restored := set[string]{}
+	for _, t := range r.Topics {
+		restored[t.Topic] = t.HasRecords()
+	}
+	var late []transactions.Transaction
+	err := r.retry(ctx, func() (err error) {
+		late, err = r.openTransactionsIn(ctx, restored)
+		return err
+	})
+	var aborts errgroup.Group
+	for _, t := range late {
+		r.warn("the transaction of %s had begun during the restore, and was aborted; restart its producer", t.ID)
+		aborts.Go(func() error {
+			// The abort is decided at once, but its marker in a restored topic has to wait for the download.
+			if err := transactions.New(r.client).Terminate(ctx, t); !errors.Is(err, kerr.ConcurrentTransactions) {
+				return err
+			}
+			return nil
+		})
+	}
+	if err = cmp.Or(err, aborts.Wait()); err != nil {
+		r.Failed = append(r.Failed, fmt.Errorf("a transaction may commit without its records in the replaced topics: %w", err))
+	}
+	return ctx.Err()
+}
+
+// openTransactionsIn returns the transactions that have written to any of the topics, and are not decided yet.
+func (r *Restore) openTransactionsIn(ctx context.Context, topics set[string]) (open []transactions.Transaction, err error) {
+	request := kmsg.NewPtrListTransactionsRequest()
+	request.StateFilters = []string{"Ongoing"}
+	ongoing, missing, err := transactions.New(r.client).List(ctx, request)
+	if err = cmp.Or(err, missing); err != nil {
+		return nil, err
+	}
+	for _, listed := range ongoing {
+		t, err := transactions.New(r.client).Describe(ctx, listed.ID)
+		if err != nil {
+			return nil, err
 		}
-		if slices.ContainsFunc(described[listed.ID].Topics.Topics(), func(topic string) bool { return replaced[topic] }) {
-			writers = append(writers, listed.ID)
+		if slices.ContainsFunc(slices.Collect(maps.Keys(t.Partitions)), func(topic string) bool { return topics[topic] }) {
+			open = append(open, t)
 		}
 	}
-	if len(writers) > 0 {
-		return fmt.Errorf("the restore replaces topics that have open transactions: %s; stop their applications, wait until "+
-			"`stele txn list` no longer shows them as Ongoing, and run the command again", someNames(writers))
-	}
-	return nil
+	return open, nil
 }
 
 // checkMayCommit rejects a user who could replace the topics, but not set their offsets afterwards. The groups would be

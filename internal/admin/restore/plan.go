@@ -107,7 +107,7 @@ type Restore struct {
 	StateAdvice string `json:"stateAdvice,omitempty"`
 	// FirstPasswordsReplaced is set by Run. It has the users whose password is no longer that of initial.scram.credentials.
 	FirstPasswordsReplaced []string `json:"firstPasswordsReplaced,omitempty"`
-	// Failed has the settings, quotas and events that Run could not restore, which did not stop the rest.
+	// Failed has the settings, quotas and events that Run could not restore and the aborts that have failed, which did not stop the rest.
 	Failed []error `json:"-"`
 
 	client *kgo.Client
