@@ -13,8 +13,9 @@ IMAGE         ?= localhost/stele:dev
 COMPAT_IMAGE  ?= localhost/stele-compat:8.0.0
 IMAGE_BUILDER ?= $(or $(call installed,docker),$(call installed,podman),buildah)
 
-# Outside a git repository the commit is empty.
-LDFLAGS = -s -w -X github.com/stelelog/stele/internal/cli.commit=$(shell git rev-parse --short=8 HEAD 2>/dev/null)
+# Outside a git repository the description is empty.
+DESCRIBED = $(shell git describe --tags --match 'v[0-9]*' --always --dirty --abbrev=8 2>/dev/null)
+LDFLAGS   = -s -w -X github.com/stelelog/stele/internal/cli.described=$(DESCRIBED)
 
 # All targets except race share one set of compiled packages. Vet runs once, in lint.
 export CGO_ENABLED := 0

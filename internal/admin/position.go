@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // ParsePosition reads earliest, latest, an offset, a shift such as -10, a time, or a duration back from now such as -1h.
@@ -23,8 +25,9 @@ func ParsePosition(text string, now time.Time) (Position, error) {
 		}
 		return Position{Kind: FromOffset, Value: number}, nil
 	}
-	if back, err := time.ParseDuration(text); err == nil && back <= 0 {
-		return Position{Kind: FromTime, Value: now.Add(back).UnixMilli()}, nil
+	ageText, isBack := strings.CutPrefix(text, "-")
+	if age, err := humanize.ParseDuration(ageText); err == nil && (age == 0 || (isBack && age > 0)) {
+		return Position{Kind: FromTime, Value: now.Add(-age).UnixMilli()}, nil
 	}
 	if at, ok := parseDate(text, now.Location()); ok {
 		return Position{Kind: FromTime, Value: at.UnixMilli()}, nil

@@ -81,7 +81,7 @@ func TestConcurrentRunsOfApplyAllSucceed(t *testing.T) {
 	var runs sync.WaitGroup
 	for range 4 {
 		runs.Go(func() {
-			if r := a.run(a.admin, "", "apply", path); r.status != 0 {
+			if r := a.run(a.admin, "", "apply", path, "--yes"); r.status != 0 {
 				t.Errorf("want status 0, got %+v", r)
 			}
 		})
@@ -122,8 +122,8 @@ func TestApplyNeedsDeleteRecordsForEveryWayOfKeepingFewer(t *testing.T) {
 
 	// Moving the year between the topic and the default loses nothing, if the new place is set first.
 	a.apply(file(year, ""), "--prune --yes", 0)
-	a.apply(file("", yearByDefault), "--prune --yes", 0, "log.retention.ms=31536000000\n  - topic orders: remove")
-	a.apply(file(year, ""), "--prune --yes", 0, "set retention.ms=31536000000\n  - cluster setting: remove")
+	a.apply(file("", yearByDefault), "--prune --yes", 0, "log.retention.ms=365d\n  - topic orders: remove")
+	a.apply(file(year, ""), "--prune --yes", 0, "set retention.ms=365d\n  - cluster setting: remove")
 }
 
 func TestApplyFindsDriftAndPrunesWithoutLockingOutTheAdministrator(t *testing.T) {

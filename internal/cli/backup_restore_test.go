@@ -89,8 +89,8 @@ func TestRecordsThatAWrongRetentionHasDeletedAreRestored(t *testing.T) {
 	n.expect("backup restore orders --as late", 1, "all had been deleted by then", "for the last records, pass --until")
 	n.expect("backup restore orders --as before --until "+point, 0)
 	n.expectCommitted("before", "a")
-	n.expect("backup restore orders --replace --yes --until "+point, 0, "retention.ms=604800 would delete restored records")
-	n.expect("config get --topic orders retention.ms", 0, "-1")
+	n.expect("backup restore orders --replace --yes --until "+point, 0, "retention.ms=10m4.8s would delete restored records")
+	n.expect("config get --topic orders retention.ms", 0, "unlimited")
 	n.expectCommitted("orders", "a")
 }
 

@@ -67,16 +67,16 @@ func TestTopics(t *testing.T) {
 	}
 	out := ok(t, "", "topic", "describe", "t-orders")
 	for _, words := range []string{
-		"PARTITION", "HIGH WATERMARK", "retention.ms=86400000", "survives kill -9, not power loss",
+		"PARTITION", "HIGH WATERMARK", "retention.ms=1d", "survives a crash, but not a power loss",
 	} {
 		if !strings.Contains(out, words) {
 			t.Errorf("%q is missing in %s", words, out)
 		}
 	}
-	ok(t, "", "topic", "alter", "t-orders", "--partitions", "5", "--config", "flush.messages=1", "--delete-config",
+	ok(t, "", "topic", "alter", "t-orders", "--partitions", "5", "--yes", "--config", "flush.messages=1", "--delete-config",
 		"retention.ms")
 	views := asJSON[[]topics.Topic](t, "topic", "describe", "t-orders")
-	if len(views) != 1 || len(views[0].Partitions) != 5 || !strings.Contains(views[0].Durability, "fsync") ||
+	if len(views) != 1 || len(views[0].Partitions) != 5 || !strings.Contains(views[0].Durability, "a crash and a power loss") ||
 		len(views[0].Configs) != 1 || views[0].Partitions[4].HighWatermark != 0 {
 		t.Errorf("%+v", views)
 	}
@@ -270,7 +270,7 @@ func TestConfigs(t *testing.T) {
 	ok(t, "", "topic", "create", "t-config")
 	ok(t, "", "config", "set", "-t", "t-config", "retention.ms=1000")
 	if out := ok(t, "", "config", "get", "-t", "t-config"); !strings.Contains(out, "retention.ms") ||
-		!strings.Contains(out, "1000") {
+		!strings.Contains(out, " 1s ") {
 		t.Errorf("%s", out)
 	}
 	got := asJSON[[]topics.Config](t, "config", "get", "-t", "t-config", "retention.ms")
@@ -278,7 +278,7 @@ func TestConfigs(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	ok(t, "", "config", "set", "-t", "t-config", "--dry-run", "retention.ms=5")
-	fails(t, 1, []string{"config", "set", "-t", "t-config", "retention.ms=soon"}, "INVALID_CONFIG", "retention.ms",
+	fails(t, 1, []string{"config", "set", "-t", "t-config", "retention.ms=-7"}, "INVALID_CONFIG", "retention.ms",
 		"--topic t-config --all")
 	readOnly := run(t, "", "config", "set", "--broker", "1", "num.partitions=4")
 	check(t, readOnly, 1, []string{"config", "set"}, "INVALID_REQUEST", "num.partitions is read-only")

@@ -24,7 +24,7 @@ var destructiveCommands = []string{
 }
 
 // harmlessNames are the last words of the commands that only read, add something, or change what can be changed back.
-var harmlessNames = strings.Fields(`compare import level register
+var harmlessNames = strings.Fields(`commands compare import level register version
 	acknowledge add adopt archive-metadata bash bundle cancel check compat consume create
 	describe dev disable disconnect dump enable events execute explain find find-hanging fish format get history info list
 	demote log-dirs logins maintenance pause plan powershell prepare converge produce producers ready recover renew report restart resume serve

@@ -33,7 +33,7 @@ func consumeInBackground(t *testing.T, args ...string) (printed func(text string
 // addSecondPartition adds partition 1 to a topic, and writes the record "first" to it.
 func addSecondPartition(t *testing.T, topic string) {
 	t.Helper()
-	ok(t, "", "topic", "alter", topic, "--partitions", "2")
+	ok(t, "", "topic", "alter", topic, "--partitions", "2", "--yes")
 	harness.Until(t, "the new partition accepts a record", func() bool {
 		return run(t, "first\n", "produce", topic, "--partition", "1").status == 0
 	})

@@ -50,15 +50,15 @@ func TestChangesAndTrafficSurviveACrashWithoutTheEventsTopic(t *testing.T) {
 	n, _ = start()
 	n.Stop()
 	_, addr = start()
-	for _, command := range []string{"doctor", "events"} {
-		out := outputAt(t, addr, command, "--since", "1h")
+	for _, command := range []string{"doctor --verbose", "events"} {
+		out := outputAt(t, addr, strings.Fields(command+" --since 1h")...)
 		harness.Contains(t, out, "orders: topic created", "OffsetCommit request of User:ANONYMOUS; by client",
 			"node shut down; cause: it was asked to stop")
 		if crashes := strings.Count(out, "had recorded no shutdown"); crashes != 1 {
 			t.Errorf("%s shows %d crashes, want 1:\n%s", command, crashes, out)
 		}
 	}
-	harness.Contains(t, outputAt(t, addr, "doctor", "--since", "1h"), "orders (", "the history of node 1 begins at")
+	harness.Contains(t, outputAt(t, addr, "doctor", "--since", "1h", "--verbose"), "orders (", "the history of node 1 begins at")
 	harness.Contains(t, outputAt(t, addr, "doctor", "--since", "2h", "--until", "1h"), "0 changes", "incomplete")
 }
 

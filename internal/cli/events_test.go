@@ -62,7 +62,7 @@ func TestEvents(t *testing.T) {
 		}
 	}
 	all := stele("events")
-	harness.Contains(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)",
+	harness.Contains(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=1h)",
 		"client reason: the consumer is closed")
 	if strings.Contains(all, "hunter2") {
 		t.Errorf("a secret in\n%s", all)

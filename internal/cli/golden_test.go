@@ -40,6 +40,8 @@ var withoutGoldenFile = map[string]string{
 	"init rotate":         "needs a cluster from stele init; test/e2e/production runs it",
 	"user rotate":         "must log in with SCRAM; see TestBothPasswordsWorkUntilTheRotationIsFinished",
 	"user logins":         "needs clients that log in; see TestManyLoginsOfAUserFromAnAddressAreOneEvent",
+	"version":             "prints one line, which differs in each build",
+	"commands":            "prints the help; see TestTheHelpGroupsEveryCommandByTask",
 	"ready":               "prints one word",
 	"pod prepare":         "prints only progress; test/e2e/kubernetes runs it",
 	"pod converge":        "prints only progress; test/e2e/kubernetes runs it",
@@ -112,6 +114,7 @@ func (s *session) normalize(text string) string {
 	text = randomID.ReplaceAllString(text, "${1}ID${2}")
 	text = loopback.ReplaceAllString(text, "HOST:PORT")
 	text = timestamp.ReplaceAllString(text, "TIME")
+	text = strings.ReplaceAll(text, " under a second", " 1s")
 	text = period.ReplaceAllString(text, "$1 PERIOD")
 	text = day.ReplaceAllString(text, "$1 DAY")
 	var aligned bytes.Buffer
@@ -234,7 +237,8 @@ func (s *session) recordNotifications() {
 
 func (s *session) recordTopicsAndGroups() {
 	s.record("topic create orders payments --partitions 2")
-	s.record("topic alter orders --partitions 3 --config retention.ms=3600000")
+	s.record("topic alter orders --partitions 3 --dry-run")
+	s.record("topic alter orders --partitions 3 --config retention.ms=1h --yes")
 	s.record("topic list", "orders    3")
 	s.record("produce orders --partition 0")
 	s.record("consume orders --partition 0 --from earliest --stop-at-end", "secret")

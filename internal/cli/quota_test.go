@@ -15,7 +15,7 @@ func TestQuotas(t *testing.T) {
 	ok(t, "", "quota", "set", "--ip", "10.9.8.7", "connection_creation_rate=20")
 	out := ok(t, "", "quota", "list", "--user", "q-ann")
 	for _, words := range []string{
-		"ENTITY", "user=q-ann,client-id=<default>", "consumer_byte_rate", "1048576", "12.5",
+		"ENTITY", "user=q-ann,client-id=<default>", "consumer_byte_rate", "1MiB/s", "12.5",
 	} {
 		if !strings.Contains(out, words) {
 			t.Errorf("%q is missing in %s", words, out)

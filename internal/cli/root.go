@@ -103,13 +103,15 @@ Start a node, then use any Kafka client, or the commands below:
 	addCompletions(e, root)
 	showHelpByDefault(root)
 	markUsage(root)
+	command.AcceptDays(root)
+	showEverydayHelp(root)
 	// Omit the usage line of commands that only group subcommands.
 	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), "{{if .Runnable}}",
 		"{{if and .Runnable (not .HasAvailableSubCommands)}}", 1))
 	return root
 }
 
-// addCommands adds the top-level commands under the headings of the help, the everyday ones first.
+// addCommands adds the top-level commands under the headings of `stele commands`.
 func addCommands(e *command.Env, root *cobra.Command) {
 	addGroup := func(title string, commands ...*cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
@@ -137,7 +139,7 @@ func addCommands(e *command.Env, root *cobra.Command) {
 	addGroup("Inspect and repair stored records",
 		logs.NewCommand(e), topics.NewDiscardedCommand(e))
 	const setup = "Set up this tool"
-	addGroup(setup, profile.NewCommand(e))
+	addGroup(setup, profile.NewCommand(e), newVersionCommand(e), newCommandsCommand())
 	root.SetHelpCommandGroupID(setup)
 	root.SetCompletionCommandGroupID(setup)
 }

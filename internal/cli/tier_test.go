@@ -203,7 +203,7 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 
 	n.expect("backup restore --yes --all", 1, "has finished", "3 committed offsets", "4 ACLs, 1 quota, 1 credential", "store epoch 1")
 	n.expect("topic describe plain", 0, "cleanup.policy=compact")
-	n.expect("config get --topic last retention.ms", 0, "99999999")
+	n.expect("config get --topic last retention.ms --output json", 0, "99999999")
 	n.expect("quota list", 0, "alice")
 	n.await("group explain ahead", 0, "a restore lowered the committed offset from 5 to 4")
 	n.await("events --kind tier", 0, "topic restored")
@@ -275,7 +275,7 @@ func TestRestoreKeepsInheritedRetention(t *testing.T) {
 	n.send(n.client(), "d", "e")
 	n.await("backup verify", 0, "-2 ") // retention precedes this upload
 	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b d e")
-	if !strings.Contains(out, "retention.ms=-1") || strings.Contains(out, "retention.bytes") {
+	if !strings.Contains(out, "retention.ms=unlimited") || strings.Contains(out, "retention.bytes") {
 		t.Errorf("the restore printed:\n%s", out)
 	}
 }

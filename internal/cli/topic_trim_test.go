@@ -72,7 +72,7 @@ func TestASettingThatDeletesRecordsNeedsConfirmation(t *testing.T) {
 	} {
 		n.expect(line, 2, loss, "pass --yes")
 	}
-	n.expect("config get --topic orders retention.ms retention.bytes", 0, "retention.ms -1", "retention.bytes -1")
+	n.expect("config get --topic orders retention.ms retention.bytes", 0, "retention.ms unlimited", "retention.bytes unlimited")
 	n.expect("config set --all-brokers log.retention.ms=5400000", 0) // the topic no longer inherits it
 	n.expect("topic alter orders --config retention.ms=86400000 --config retention.bytes=1000000", 0)
 	n.expect("topic alter orders --config cleanup.policy=compact --config retention.ms=1 --yes", 0)

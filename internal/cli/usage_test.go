@@ -247,7 +247,7 @@ func TestTheHelpGroupsEveryCommandByTask(t *testing.T) {
 		}
 	}
 	const want = "stele [command]\n\nWork with topics and records:\n"
-	if r := runAt("127.0.0.1:1", ""); !strings.Contains(r.out, want) {
+	if r := runAt("127.0.0.1:1", "", "commands"); !strings.Contains(r.out, want) {
 		t.Errorf("want the everyday commands first, got %+v", r)
 	}
 }

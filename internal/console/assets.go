@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/admin/groups"
@@ -58,6 +59,7 @@ var templates = sync.OnceValue(func() *template.Template {
 		"list":   func(values ...any) []any { return values },
 		"sub":    func(a, b int64) int64 { return a - b },
 		"viewOf": report.ViewOf, "viewOfProblem": report.ViewOfProblem, "viewOfIncident": report.ViewOfIncident,
+		"detail": report.ReadableDetail, "describeChange": report.DescribeChange, "receiverGets": admin.WhatReceiverGets,
 		"tone": func(state string) string { return tones[state] },
 	}).ParseFS(files, "templates/*.html"))
 })

@@ -167,6 +167,9 @@ func (h *Handler) routes() *http.ServeMux {
 		"GET /schema":        readingRecords(schemaPage),
 		"GET /quotas":        quotasPage,
 
+		"GET /backup":          readingRecords(backupPage),
+		"GET /notifications":   notificationsPage,
+		"POST /notifications":  testReceiver,
 		"GET /deleted-topics":  deletedTopicsPage,
 		"POST /deleted-topics": undeleteTopic,
 		"GET /create-user":     createUserPage,

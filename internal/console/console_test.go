@@ -224,12 +224,13 @@ func TestDestructiveActionsNeedConfirmation(t *testing.T) {
 	t.Parallel()
 	s := start(t)
 	s.commit(s.fill(9), "billing", "orders", 3)
-	s.expect(200, "/topics/orders/config", form("name=retention.ms&value=7654321"), "Change retention.ms?")
-	if strings.Contains(s.expect(200, "/topics/orders/config", nil), `value="7654321"`) {
+	s.expect(200, "/topics/orders/config", form("name=retention.ms&value=1d12h"), "Change retention.ms?")
+	if strings.Contains(s.expect(200, "/topics/orders/config", nil), `value="36h"`) {
 		t.Error("retention changed without confirmation")
 	}
-	s.expect(200, "/topics/orders/config", form("name=retention.ms&value=7654321&confirm="), `value="7654321"`)
-	s.expect(422, "/topics/orders/config", form("name=retention.ms&value=soon&confirm="), "INVALID_CONFIG")
+	s.expect(200, "/topics/orders/config", form("name=retention.ms&value=1d12h&confirm="), `value="36h"`)
+	s.expect(400, "/topics/orders/config", form("name=retention.ms&value=soon&confirm="), "a duration such as")
+	s.expect(422, "/topics/orders/config", form("name=retention.ms&value=-7&confirm="), "INVALID_CONFIG")
 	s.expect(200, "/topics/orders/grow", form("partitions=4&confirm="), "Partition 3")
 	s.expect(200, "/elect", form("topic=orders&confirm="), "No election was needed")
 	s.expect(200, "/group/reset?id=billing", form("offsets=orders:0=1"), "The offsets were reset",
@@ -291,10 +292,11 @@ func TestLoginActsWithTheUsersPermissionsOnly(t *testing.T) {
 
 	s.expect(200, "/login", form("method=PLAIN&user=ann&secret=a&next=/topics"), "No topics")
 	for _, path := range []string{
-		"/topics/orders", "/topics/orders/messages", "/topics/orders/p/0/0", "/acls", "/users",
+		"/topics/orders", "/topics/orders/messages", "/topics/orders/p/0/0", "/acls", "/users", "/backup", "/notifications",
 	} {
 		s.expect(403, path, nil, "Permission denied")
 	}
+	s.expect(403, "/notifications", form("receiver=slack"), "Permission denied")
 	s.expect(403, "/topics/orders/delete", form("confirm=orders"))
 	if body := s.expect(200, "/", nil); strings.Contains(body, "data-check") {
 		t.Errorf("a user without permissions gets findings:\n%s", body)

@@ -4,8 +4,11 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 func TestConsequencesAreShownInsideTheirCauseAndAcknowledgedFindingsApart(t *testing.T) {
@@ -30,5 +33,22 @@ func TestConsequencesAreShownInsideTheirCauseAndAcknowledgedFindingsApart(t *tes
 		`.*<li [^>]*data-check="unrelated".*1 acknowledged finding.*accepted-summary`)
 	if !want.MatchString(page.String()) || strings.Count(page.String(), "data-check") != 3 {
 		t.Errorf("want three open findings, and a match of %s in:\n%s", want, &page)
+	}
+}
+
+func TestTheHistoryPageLinksEachIncidentToItsDetails(t *testing.T) {
+	t.Parallel()
+	started := time.Date(2027, 1, 2, 3, 0, 0, 0, time.UTC)
+	view := map[string]any{"DetailsURL": "/history?details=on", "History": report.History{Incidents: []report.PastIncident{
+		{Incident: extension.Incident{ID: "ended", Started: started, Ended: started.Add(5 * time.Minute)}},
+		{Incident: extension.Incident{ID: "open", Started: started}},
+	}}}
+	for name, want := range map[string]string{
+		"history": `(?s)>5m<.*details=on#ended.*not resolved.*details=on#open`, "history-details": `(?s)id="ended".*id="open"`,
+	} {
+		var page strings.Builder
+		if err := templates().ExecuteTemplate(&page, name, view); err != nil || !regexp.MustCompile(want).MatchString(page.String()) {
+			t.Errorf("%s: got %v, want a match of %s in:\n%s", name, err, want, &page)
+		}
 	}
 }

@@ -13,33 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// groupRow is a group with its lag. Lag is -1 if the group has no commits, or if the lag of one is unknown.
-type groupRow struct {
-	groups.ListedGroup
-	Topics     []string
-	Partitions int
-	Lag        int64
-	LagTime    *groups.Seconds
-}
-
-// add includes a group's commits in one topic, or in all if topic is empty.
-func (row *groupRow) add(lag groups.GroupLag, topic string) {
-	row.Lag = 0
-	for _, p := range lag.All() {
-		isOtherTopic := topic != "" && p.Topic != topic
-		if isOtherTopic || p.Ignored {
-			continue
-		}
-		row.Partitions, row.Lag, row.LagTime = row.Partitions+1, addKnown(row.Lag, p.Lag), longer(row.LagTime, p.LagTime)
-		if !slices.Contains(row.Topics, p.Topic) {
-			row.Topics = append(row.Topics, p.Topic)
-		}
-	}
-	if row.Partitions == 0 {
-		row.Lag = -1
-	}
-}
-
 // longer returns the longer duration. nil is unknown.
 func longer(a, b *groups.Seconds) *groups.Seconds {
 	if a == nil || (b != nil && *b > *a) {
@@ -58,7 +31,7 @@ func groupsPage(r *request) error {
 	view := struct {
 		Search, State string
 		States        []string
-		Groups        []groupRow
+		Groups        []groups.Total
 		Pager         pager
 	}{Search: r.param("q"), State: r.param("state")}
 	groupList = slices.DeleteFunc(groupList, func(g groups.ListedGroup) bool {
@@ -70,17 +43,8 @@ func groupsPage(r *request) error {
 	slices.Sort(view.States)
 	groupList, view.Pager = paginate(r, groupList)
 	r.incomplete(missing)
-	var names []string
-	for _, g := range groupList {
-		names, view.Groups = append(names, g.Group), append(view.Groups, groupRow{ListedGroup: g, Lag: -1})
-	}
-	if len(names) > 0 {
-		lags, missing, err := groups.Lags(r.ctx, r.client, admin.QueryTimeout, names...)
-		r.incomplete(missing, err)
-		for _, lag := range lags {
-			view.Groups[slices.Index(names, lag.Group)].add(lag, "")
-		}
-	}
+	view.Groups, missing = groups.Totals(r.ctx, r.client, groupList)
+	r.incomplete(missing)
 	return r.render("groups", "Groups", view)
 }
 
@@ -89,7 +53,11 @@ const groupHistory = 24 * time.Hour
 
 type groupView struct {
 	rules.Explanation
-	Findings   []report.View // the problems and the observations
+	// Action is the one thing to do next, or nil. Evidence is that of the verdict.
+	Action   *report.Step
+	Evidence []string
+	// Findings has all that the verdict does not say.
+	Findings   []report.View
 	Tone       string
 	Lag        int64
 	LagTime    *groups.Seconds
@@ -100,7 +68,7 @@ type groupView struct {
 }
 
 func groupPage(r *request) error {
-	const maxEvidence, maxEvents, maxMembers = 5, 20, 500
+	const maxEvents, maxMembers, partitionsPerPage = 20, 500, 12
 	r.live = true
 	x, err := report.Explain(r.ctx, r.client, r.param("id"), groupHistory)
 	if err != nil {
@@ -126,11 +94,7 @@ func groupPage(r *request) error {
 			view.Tone = "warning"
 		}
 	}
-	for _, f := range slices.Concat(x.Problems, x.Observations) {
-		shortened, _ := report.ViewOf(f).WithEvidenceUpTo(maxEvidence)
-		view.Findings = append(view.Findings, shortened)
-	}
-	view.Notes = slices.DeleteFunc(view.Notes, func(n rules.Finding) bool { return rules.Healthy(n.Check) })
+	view.addFindings()
 	for _, e := range slices.Backward(x.Events) {
 		if e.Kind == events.Rebalance || e.Kind == events.MemberJoined || e.Kind == events.MemberLeft {
 			view.Rebalances = append(view.Rebalances, e)
@@ -148,8 +112,36 @@ func groupPage(r *request) error {
 		healthy := rules.Rank(rules.FindingBehind)
 		return min(rules.Rank(a.Finding), healthy) - min(rules.Rank(b.Finding), healthy)
 	})
-	view.Rows, view.Pager = paginate(r, x.Partitions)
+	view.Rows, view.Pager = paginateBy(r, x.Partitions, partitionsPerPage)
 	return r.render("group", x.Group, view)
+}
+
+// addFindings sets Action, Evidence and Findings. The Tone must be set.
+func (v *groupView) addFindings() {
+	const maxEvidence = 5
+	troubledPartitions := slices.DeleteFunc(slices.Clone(v.Notes), func(n rules.Finding) bool { return rules.Healthy(n.Check) })
+	var steps []report.Step // the most urgent first
+	for _, f := range slices.Concat(troubledPartitions, v.Problems, v.Observations) {
+		finding, _ := report.ViewOf(f).WithEvidenceUpTo(maxEvidence)
+		if isVerdict := strings.EqualFold(f.Summary+".", v.Verdict); isVerdict {
+			v.Evidence = finding.Evidence
+			steps = slices.Concat(finding.Steps, steps)
+			continue
+		}
+		v.Findings = append(v.Findings, finding)
+		// A group that works needs no action for an old problem, or for a mere observation.
+		if v.Tone == "warning" || v.Tone == "critical" {
+			steps = append(steps, finding.Steps...)
+		}
+	}
+	if len(steps) > 0 {
+		v.Action = &steps[0]
+	}
+	for _, remark := range v.Remarks {
+		finding := report.ViewOf(remark)
+		finding.Summary = timeText(remark.Time) + ": " + finding.Summary
+		v.Findings = append(v.Findings, finding)
+	}
 }
 
 // head returns at most the first n elements.

@@ -287,10 +287,12 @@ type pager struct {
 }
 
 // paginate returns the rows of the page that the parameter page selects.
-func paginate[T any](r *request, rows []T) ([]T, pager) {
+func paginate[T any](r *request, rows []T) ([]T, pager) { return paginateBy(r, rows, pageSize) }
+
+func paginateBy[T any](r *request, rows []T, size int) ([]T, pager) {
 	page, _ := strconv.Atoi(r.param("page"))
-	page = max(1, min(page, (len(rows)+pageSize-1)/pageSize))
-	p := pager{First: (page-1)*pageSize + 1, Last: min(page*pageSize, len(rows)), Total: len(rows)}
+	page = max(1, min(page, (len(rows)+size-1)/size))
+	p := pager{First: (page-1)*size + 1, Last: min(page*size, len(rows)), Total: len(rows)}
 	if page > 1 {
 		p.Previous = r.with("page", strconv.Itoa(page-1))
 	}

@@ -2,7 +2,6 @@ package console
 
 import (
 	"cmp"
-	"fmt"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -12,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/stelelog/stele/internal/admin/access"
-	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -109,13 +108,10 @@ func quotasPage(r *request) error {
 	for _, quota := range described {
 		entity := access.EntityText(quota.Entity)
 		for _, v := range quota.Values {
-			row := quotaRow{entity, v.Key, strconv.FormatFloat(v.Value, 'f', -1, 64)}
-			switch {
-			case strings.HasSuffix(v.Key, "_byte_rate") && v.Value < 1e18:
-				row.Value = fmt.Sprint(humanize.Bytes(int64(v.Value)), "/s")
-			case strings.HasSuffix(v.Key, "_percentage"):
+			row := quotaRow{entity, v.Key, config.ReadableValue(v.Key, strconv.FormatFloat(v.Value, 'f', -1, 64))}
+			if strings.HasSuffix(v.Key, "_percentage") {
 				row.Value += "%"
-			default:
+			} else if !strings.HasSuffix(row.Value, "/s") {
 				row.Value += "/s"
 			}
 			if matches(view.Search, entity, v.Key) {

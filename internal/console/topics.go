@@ -200,17 +200,17 @@ func consumersPage(r *request) error {
 	}
 	lags, missing, err := groups.Lags(r.ctx, r.client, admin.QueryTimeout)
 	r.incomplete(missing, err)
-	var rows []groupRow
+	var rows []groups.Total
 	for _, lag := range lags {
-		row := groupRow{ListedGroup: groups.ListedGroup{Group: lag.Group, State: lag.State}}
-		if row.add(lag, t.Name); row.Partitions > 0 {
+		row := groups.NewTotal(groups.ListedGroup{Group: lag.Group, State: lag.State}, lag, t.Name)
+		if row.Partitions > 0 {
 			rows = append(rows, row)
 		}
 	}
-	slices.SortStableFunc(rows, func(a, b groupRow) int { return cmp.Compare(b.Lag, a.Lag) })
+	slices.SortStableFunc(rows, func(a, b groups.Total) int { return cmp.Compare(b.Lag, a.Lag) })
 	view := struct {
 		Topic  topicHeader
-		Groups []groupRow
+		Groups []groups.Total
 		Pager  pager
 	}{Topic: t}
 	view.Groups, view.Pager = paginate(r, rows)
@@ -229,33 +229,58 @@ func configPage(r *request) error {
 	}
 	entries, err := topics.DescribeConfigs(r.ctx, r.client, topics.ConfigTarget{Topic: t.Name})
 	r.incomplete(err)
-	var overridden, inherited []configRow
-	for _, e := range entries {
-		row := configRow{Name: e.Key, Value: e.MaybeValue(), Source: "broker"}
-		if def, ok := config.TopicDef(e.Key); ok {
-			row.Doc = def.Doc
-		}
-		switch e.Source {
-		case kmsg.ConfigSourceDynamicTopicConfig:
-			row.Source, row.Overridden = "topic", true
-			overridden = append(overridden, row)
-			continue
-		case kmsg.ConfigSourceDefaultConfig:
-			row.Source = "default"
-		}
-		inherited = append(inherited, row)
-	}
-	return r.render("config", t.Name, struct {
+	view := struct {
 		Topic   topicHeader
-		Configs []configRow
-	}{t, append(overridden, inherited...)})
+		InWords []string
+		// Main has topics.MainSettings and the topic's own settings.
+		Main, Others []configRow
+	}{Topic: t}
+	values := map[string]string{}
+	var own []configRow
+	for _, e := range entries {
+		values[e.Key] = e.MaybeValue()
+		switch row := newConfigRow(e); {
+		case slices.Contains(topics.MainSettings, e.Key):
+			view.Main = append(view.Main, row)
+		case row.Overridden:
+			own = append(own, row)
+		default:
+			view.Others = append(view.Others, row)
+		}
+	}
+	slices.SortFunc(view.Main, func(a, b configRow) int {
+		return slices.Index(topics.MainSettings, a.Name) - slices.Index(topics.MainSettings, b.Name)
+	})
+	view.Main = append(view.Main, own...)
+	if err == nil {
+		view.InWords = topics.InWords(values, t.Replicas)
+	}
+	return r.render("config", t.Name, view)
+}
+
+func newConfigRow(e kadm.Config) configRow {
+	row := configRow{Name: e.Key, Value: config.ReadableValue(e.Key, e.MaybeValue()), Source: "broker"}
+	if def, ok := config.TopicDef(e.Key); ok {
+		row.Doc = def.Doc
+	}
+	switch e.Source {
+	case kmsg.ConfigSourceDynamicTopicConfig:
+		row.Source, row.Overridden = "topic", true
+	case kmsg.ConfigSourceDefaultConfig:
+		row.Source = "default"
+	}
+	return row
 }
 
 func alterConfig(r *request) error {
-	topic, name, value := r.PathValue("topic"), r.field("name"), r.field("value")
-	change, effect := kadm.AlterConfig{Op: kadm.SetConfig, Name: name, Value: &value}, "to "+value
-	if r.PostForm.Has("reset") {
-		change, effect = kadm.AlterConfig{Op: kadm.DeleteConfig, Name: name}, "to the broker's default"
+	topic, name := r.PathValue("topic"), r.field("name")
+	change, effect := kadm.AlterConfig{Op: kadm.DeleteConfig, Name: name}, "to the broker's default"
+	if !r.PostForm.Has("reset") {
+		value, err := config.PlainValue(name, r.field("value"))
+		if err != nil {
+			return r.again(configPage, invalid("%v", err))
+		}
+		change.Op, change.Value, effect = kadm.SetConfig, &value, "to "+config.ReadableValue(name, value)
 	}
 	target, changes := topics.ConfigTarget{Topic: topic}, []kadm.AlterConfig{change}
 	if err := topics.AlterConfigs(r.ctx, r.client, target, changes, true); err != nil {
@@ -310,7 +335,11 @@ func createTopic(r *request) error {
 	}
 	configs := map[string]*string{}
 	for _, p := range config.ParseProperties(r.field("configs")) {
-		configs[p.Key] = &p.Value
+		value, err := config.PlainValue(p.Key, p.Value)
+		if err != nil {
+			return r.again(createTopicPage, invalid("%v", err))
+		}
+		configs[p.Key] = &value
 	}
 	definition := topics.Definition{Partitions: int32(partitions), ReplicationFactor: int16(replicas), Settings: configs}
 	ctx, cancel := r.limited()
@@ -323,15 +352,18 @@ func createTopic(r *request) error {
 }
 
 func addPartitions(r *request) error {
-	name := r.PathValue("topic")
+	t, err := r.topic("config")
+	if err != nil {
+		return err
+	}
+	name := t.Name
 	total, err := r.count("partitions", 32)
-	if err != nil || total < 0 {
-		return r.again(configPage, invalid("partitions must be a positive number"))
+	if err != nil || int(total) <= len(t.Partitions) {
+		return r.again(configPage, invalid("the new total must be a number above the present %d", len(t.Partitions)))
 	}
 	if ok, err := r.confirmed(confirmation{
 		Title: "Add partitions?", Button: "Add partitions", Cancel: topicURL(name) + "/config",
-		Text: fmt.Sprintf("Topic `%s` will have %d partitions. Keys will map to other partitions, so records with "+
-			"the same key can be consumed out of order. Partitions cannot be removed.", name, total),
+		Text: topics.GrowthWarning(name, len(t.Partitions), int(total)),
 	}); !ok {
 		return err
 	}

@@ -47,12 +47,20 @@ type Change struct {
 	// Line is 0 for the deletion of something that the file does not mention.
 	Line int `json:"line,omitempty"`
 
-	Topic      Topic             `json:"-"` // for OfTopic
-	Key, Value string            `json:"-"` // for a setting or a quota
-	Entity     map[string]string `json:"-"` // for OfQuota
-	ACLs       []ACL             `json:"-"` // for OfACL
+	// Key and Value are set for a setting or a quota. Value has Kafka's number where Detail has a unit.
+	Key   string `json:"key,omitempty"`
+	Value string `json:"value,omitempty"`
+
+	Topic  Topic             `json:"-"` // for OfTopic
+	Entity map[string]string `json:"-"` // for OfQuota
+	ACLs   []ACL             `json:"-"` // for OfACL
 	// Application is set for OfApplication, except in a deletion.
 	Application extension.Application `json:"-"`
+}
+
+// IsDestructive reports whether the change deletes something, or adds partitions, which cannot be removed.
+func (c Change) IsDestructive() bool {
+	return c.Action == Delete || (c.Kind == OfTopic && c.Action == Update)
 }
 
 // String returns a line of a diff, such as "+ topic orders: 6 partitions".
@@ -163,10 +171,10 @@ func (c *comparison) compareSettings(change Change, wanted, actual Settings, sta
 			continue
 		}
 		change.Action, change.Key, change.Value = Create, name, wanted[name]
-		change.Detail = fmt.Sprintf("set %s=%s", name, wanted[name])
+		change.Detail = "set " + config.ReadableSetting(name, wanted[name])
 		if isSet {
 			change.Action = Update
-			change.Detail += " (was " + previous + ")"
+			change.Detail += " (was " + config.ReadableValue(name, previous) + ")"
 		}
 		c.add(change)
 	}
@@ -175,7 +183,7 @@ func (c *comparison) compareSettings(change Change, wanted, actual Settings, sta
 			continue
 		}
 		change.Action, change.Key, change.Value = Delete, name, ""
-		change.Detail = fmt.Sprintf("remove %s=%s", name, actual[name])
+		change.Detail = "remove " + config.ReadableSetting(name, actual[name])
 		if safeguards.MatchString(name) {
 			// It is still listed, because a check for drift must see that someone has weakened a safeguard.
 			change.Detail += " (never pruned: add it to the file, or use `stele config set --delete`)"
@@ -196,8 +204,8 @@ func (c *comparison) compareTopic(wanted Topic) {
 	}
 	if wanted.Partitions > actual.Partitions {
 		change.Action = Update
-		change.Detail = fmt.Sprintf("%d partitions (was %d); new records of a key may go to another partition",
-			wanted.Partitions, actual.Partitions)
+		change.Detail = fmt.Sprintf("%d partitions (was %d); this cannot be undone, and a key's new records may be read "+
+			"before its older ones", wanted.Partitions, actual.Partitions)
 		c.add(change)
 	} else if wanted.Partitions != 0 && wanted.Partitions < actual.Partitions {
 		c.Problems.Add(wanted.Line, "topic %s has %d partitions, and partitions cannot be removed; write "+
@@ -221,7 +229,7 @@ func describeTopic(topic Topic) string {
 		parts = append(parts, humanize.Plural(topic.Replicas, "replica"))
 	}
 	for _, name := range sortedKeys(topic.Settings) {
-		parts = append(parts, name+"="+topic.Settings[name])
+		parts = append(parts, config.ReadableSetting(name, topic.Settings[name]))
 	}
 	return strings.Join(parts, ", ")
 }

@@ -29,7 +29,7 @@ func TestEveryProblemIsReportedWithItsLine(t *testing.T) {
 		{"  a: {partition: 3}", `unknown key "partition"`},
 		{"  a: {}", "in line 3"},
 		{"  b: {partitions: 0}", "from 1 to"},
-		{"  c: {settings: {retention.ms: 7d}}", "retention.ms"},
+		{"  c: {settings: {retention.ms: 7GB}}", "retention.ms"},
 		{"  d: {settings: {retension.ms: 1}}", "no setting"},
 		{"  e: {settings: {cleanup.policy: compact,delete}}", "in quotes"},
 		{"  __consumer_offsets:", "the brokers manage"},
@@ -46,7 +46,7 @@ func TestEveryProblemIsReportedWithItsLine(t *testing.T) {
 		{"  - {principal: ann, topic: a, operations: [read]}", "User:ann"},
 		{"  - {principal: 'User:a', topic: a, group: b, operations: [read]}", "exactly one"},
 		{"  - {principal: 'User:a', topic: a, operations: [eat]}", "no operation"},
-		{"quotas: [{user: a, limits: {producer_byte_rate: 1MB}}]", "without a unit"},
+		{"quotas: [{user: a, limits: {producer_byte_rate: 1h}}]", "a rate such as"},
 		{"settings: {ssl.key.password: hush}", "has a secret"},
 		{"--- {topics: {}}", "second YAML document"},
 	}

@@ -8,6 +8,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/security"
 )
@@ -73,7 +74,7 @@ func exportSettings(settings Settings) *yaml.Node {
 	node := mapping(0)
 	for _, name := range sortedKeys(settings) {
 		if !isThrottle(name) {
-			put(node, name, scalar(settings[name]))
+			put(node, name, scalar(config.ReadableValue(name, settings[name])))
 		}
 	}
 	return node

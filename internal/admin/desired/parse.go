@@ -77,7 +77,7 @@ func (p *parser) subject(e entry) {
 	fields := p.fields(e.value, "subject "+e.key, "file", "references", "compatibility")
 	subject := Subject{
 		Name: e.key, Line: e.line, File: p.name(fields["file"], "file"),
-		References:    p.settings(fields["references"], "references", func(_, _ string) error { return nil }),
+		References:    p.settings(fields["references"], "references", nil),
 		Compatibility: strings.ToUpper(p.name(fields["compatibility"], "compatibility")),
 	}
 	if e.key == "" || (fields["file"] == nil && (fields["compatibility"] == nil || fields["references"] != nil)) {
@@ -86,6 +86,7 @@ func (p *parser) subject(e entry) {
 	p.file.Subjects = append(p.file.Subjects, subject)
 }
 
+// settings reads a mapping. Unless check is nil, it has settings or quotas, whose values become Kafka's numbers.
 func (p *parser) settings(node *yaml.Node, what string, check func(name, value string) error) Settings {
 	settings := Settings{}
 	for _, e := range p.entries(node, what) {
@@ -93,10 +94,18 @@ func (p *parser) settings(node *yaml.Node, what string, check func(name, value s
 		if !ok {
 			continue
 		}
-		if err := check(e.key, value); err != nil {
+		settings[e.key] = value
+		if check == nil {
+			continue
+		}
+		plain, err := config.PlainValue(e.key, value)
+		if err == nil {
+			settings[e.key] = plain
+			err = check(e.key, plain)
+		}
+		if err != nil {
 			p.problems.Add(e.line, "%v", err)
 		}
-		settings[e.key] = value
 	}
 	return settings
 }
@@ -211,7 +220,7 @@ func checkLimit(name, value string) error {
 	limit, err := strconv.ParseFloat(value, 64)
 	isValid := err == nil && limit >= 0 && !math.IsInf(limit, 0)
 	if !isValid {
-		return fmt.Errorf("%s must be a number without a unit or a sign, not %q", name, value)
+		return fmt.Errorf("%s must be a number of 0 or more, not %q", name, value)
 	}
 	return nil
 }

@@ -29,19 +29,14 @@ const (
 // Rate is a throttle in bytes per second; 0 means none. It can be used as a flag value.
 type Rate int64
 
-var rateUnits = map[string]float64{"": 1, "k": 1e3, "m": 1e6, "g": 1e9, "ki": 1 << 10, "mi": 1 << 20, "gi": 1 << 30}
-
 // Set parses a rate from 1 to 1e15 bytes per second, such as 50MB, 1.5GiB/s or 1000000, or "off".
 func (r *Rate) Set(text string) error {
 	if text == "off" {
 		*r = 0
 		return nil
 	}
-	text = strings.TrimSuffix(strings.TrimSuffix(text, "/s"), "B")
-	digits := strings.TrimRight(text, "kKMGi")
-	n, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)
-	n *= rateUnits[strings.ToLower(text[len(digits):])]
-	if err != nil || !(n >= 1 && n <= 1e15) {
+	n, err := humanize.ParseBytes(strings.TrimSuffix(text, "/s"))
+	if err != nil || n < 1 || n > 1e15 {
 		return errors.New("expected bytes per second, such as 50MB or 1GiB, or off")
 	}
 	*r = Rate(n)

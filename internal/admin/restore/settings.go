@@ -99,7 +99,7 @@ func (r *Restore) warnIfBackupStops() {
 		willBeOn = willBeOn || c.Values[name] != ""
 	}
 	if wasOn && !willBeOn && !r.o.Rehearse {
-		r.warn("this cluster is not backed up; turn that on with `stele config set --all-brokers %s=300000`", name)
+		r.warn("this cluster is not backed up; turn that on with `stele config set --all-brokers %s=5m`", name)
 	}
 }
 

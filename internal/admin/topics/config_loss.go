@@ -364,9 +364,9 @@ func newDeletionRules(before, after map[string]string) (rules []deletionRule) {
 	}
 	wasTiered := strings.EqualFold(before["remote.storage.enable"], "true")
 	if age, isLower := lowered("delete", "retention.ms"); isLower {
-		cause := fmt.Sprintf("retention.ms=%d deletes records that are older than %s", age, humanize.Millis(age))
+		cause := fmt.Sprintf("%s deletes records that are older than %s", config.ReadableSetting("retention.ms", age), humanize.Millis(age))
 		if age < time.Second.Milliseconds() {
-			cause = fmt.Sprintf("retention.ms=%d keeps records for less than a second", age)
+			cause = config.ReadableSetting("retention.ms", age) + " keeps records for less than a second"
 		}
 		rules = append(rules, deletionRule{byAge, age, cause})
 	}
@@ -376,13 +376,14 @@ func newDeletionRules(before, after map[string]string) (rules []deletionRule) {
 		}
 		if wait := waitOf(after); wait < waitOf(before) {
 			limit := saturate.Add(age, wait)
-			cause := fmt.Sprintf("%s=%d deletes records that are older than %s, even if an application has not read them", readerWait,
-				wait, humanize.Millis(limit))
+			cause := fmt.Sprintf("%s deletes records that are older than %s, even if an application has not read them",
+				config.ReadableSetting(readerWait, wait), humanize.Millis(limit))
 			rules = append(rules, deletionRule{byAge, limit, cause})
 		}
 	}
 	if size, isLower := lowered("delete", "retention.bytes"); isLower {
-		cause := fmt.Sprintf("retention.bytes=%d keeps about the newest %s of each partition", size, humanize.Bytes(size))
+		cause := fmt.Sprintf("%s keeps about the newest %s of each partition", config.ReadableSetting("retention.bytes", size),
+			humanize.Bytes(size))
 		rule := deletionRule{bySize, size, cause}
 		if wasTiered { // the limit includes the remote tier, whose size no standard request reports
 			rule.kind = ofAnyRecord
@@ -397,7 +398,7 @@ func newDeletionRules(before, after map[string]string) (rules []deletionRule) {
 		rules = append(rules, deletionRule{kind: ofRemoteTier, cause: cause})
 	}
 	if age := admin.ParseOr(after[backupRetention], -1); age >= 0 && age < admin.ParseOr(before[backupRetention], -1) {
-		cause := fmt.Sprintf("%s=%d lets a restore go back only %s", backupRetention, age, humanize.Millis(age))
+		cause := fmt.Sprintf("%s lets a restore go back only %s", config.ReadableSetting(backupRetention, age), humanize.Millis(age))
 		rules = append(rules, deletionRule{ofHistory, age, cause})
 	}
 	return rules

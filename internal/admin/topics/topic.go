@@ -60,6 +60,8 @@ type Topic struct {
 	MinISR     int         `json:"minInSyncReplicas"`
 	Partitions []Partition `json:"partitions"`
 	Configs    []Config    `json:"configs"`
+	// InWords has sentences about the settings that matter most, Durability among them.
+	InWords []string `json:"-"`
 	// RetentionWaits has the readers for which records are kept beyond retention.ms. Describe leaves it unset.
 	RetentionWaits []extension.RetentionWait `json:"retentionWaits,omitempty"`
 	// Missing lists why the result is incomplete.
@@ -131,8 +133,8 @@ func Describe(ctx context.Context, client *kgo.Client, topic string) (Topic, err
 	}
 	view.addELR(ctx, client)
 	view.noteAdding(ctx, client)
-	view.Durability = durability(detail.Partitions.NumReplicas(), effective["min.insync.replicas"],
-		effective["flush.messages"])
+	view.Durability = durability(effective, detail.Partitions.NumReplicas())
+	view.InWords = InWords(effective, detail.Partitions.NumReplicas())
 	return view, nil
 }
 
@@ -230,24 +232,6 @@ func settledOffsetsOn(
 		}
 	}
 	return offsets
-}
-
-// durability describes the guarantee of acks=all under a topic's settings.
-func durability(replicas int, minISR, flushMessages string) string {
-	place := "in the page cache"
-	if flushMessages == "1" {
-		place = "on disk (fsync)"
-	}
-	if replicas <= 1 {
-		if flushMessages == "1" {
-			return "acknowledged = " + place +
-				" of the one replica: survives kill -9 and power loss, not the loss of its disk"
-		}
-		return "acknowledged = " +
-			place + " of the one replica: survives kill -9, not power loss (flush.messages=1 would) and not the loss of its disk"
-	}
-	return fmt.Sprintf("acknowledged with acks=all = %s of every in-sync replica, at least %s of %d", place, minISR,
-		replicas)
 }
 
 // TopicIDText formats a topic ID as Kafka does, in URL-safe base64.

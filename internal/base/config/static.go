@@ -46,7 +46,12 @@ func (b *Broker) validate() ([]Warning, error) {
 		if listener, _, prefixed := splitListenerPrefix(name); prefixed && !b.mentionsListener(listener) {
 			warnings = append(warnings, Warning{g.source, name, "ignored: no listener has the name " + listener})
 		}
-		if err := d.Validate(g.value); err != nil {
+		err := d.Validate(g.value)
+		if err != nil { // the value may have a unit
+			g.value, err = d.withoutUnit(g.value)
+			b.given[name] = g
+		}
+		if err != nil {
 			if d.Type == Class || !b.UnusedSecurity(name) {
 				return warnings, &SourceError{g.source, err}
 			}
@@ -74,6 +79,15 @@ func (b *Broker) validate() ([]Warning, error) {
 		}
 	}
 	return warnings, b.crossCheck()
+}
+
+// withoutUnit returns the PlainValue of text, or text itself and an error if the value is invalid.
+func (d *Def) withoutUnit(text string) (string, error) {
+	plain, err := PlainValue(d.Name, text)
+	if err != nil {
+		return text, err
+	}
+	return plain, d.Validate(plain)
 }
 
 // crossCheck validates the rules that involve several settings.

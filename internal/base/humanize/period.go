@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// ParseDuration is like time.ParseDuration, but also reads a whole number of days of 24 hours, such as 7d.
+// ParseDuration is like time.ParseDuration, but also reads a whole number of days of 24 hours, as in 7d or 1d12h.
 func ParseDuration(text string) (time.Duration, error) {
-	number, isDays := strings.CutSuffix(text, "d")
-	if days, err := strconv.ParseUint(number, 10, 16); isDays && err == nil {
-		return time.Duration(days) * 24 * time.Hour, nil
+	number, rest, hasDays := strings.Cut(text, "d")
+	if days, err := strconv.ParseUint(number, 10, 16); hasDays && err == nil {
+		return time.ParseDuration(fmt.Sprint(24*days, "h", rest))
 	}
 	return time.ParseDuration(text)
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/cli/command"
 )
 
@@ -42,7 +43,7 @@ func NewQuotaCommand(e *command.Env) *cobra.Command {
 		Long: `Show and change the quotas of users, client ids and addresses.
 
 Each broker enforces a quota on its own. "stele events --kind throttle" shows who was throttled.`,
-		Example: `  stele quota set --user ann producer_byte_rate=1048576
+		Example: `  stele quota set --user ann producer_byte_rate=10MB/s
   stele quota list`,
 	}
 	cmd.AddCommand(newQuotaList(e), newQuotaSet(e))
@@ -94,7 +95,8 @@ func showQuotas(e *command.Env, found kadm.DescribedClientQuotas) error {
 		slices.SortFunc(quota.Values, func(a, b kadm.ClientQuotaValue) int { return strings.Compare(a.Key, b.Key) })
 		for _, value := range quota.Values {
 			view.Quotas[value.Key] = value.Value
-			t.Add(access.EntityText(quota.Entity), value.Key, strconv.FormatFloat(value.Value, 'f', -1, 64))
+			number := strconv.FormatFloat(value.Value, 'f', -1, 64)
+			t.Add(access.EntityText(quota.Entity), value.Key, config.ReadableValue(value.Key, number))
 		}
 		views = append(views, view)
 	}
@@ -112,7 +114,7 @@ func newQuotaSet(e *command.Env) *cobra.Command {
 
 Users and client ids: producer_byte_rate, consumer_byte_rate (bytes per second), request_percentage,
 controller_mutation_rate. Addresses: connection_creation_rate (per second).`,
-		Example: `  stele quota set --user ann producer_byte_rate=1048576 consumer_byte_rate=2097152
+		Example: `  stele quota set --user ann producer_byte_rate=10MB/s consumer_byte_rate=20MB/s
   stele quota set --user ann --client-id import request_percentage=50
   stele quota set --user '' --delete producer_byte_rate
   stele quota set --ip 10.0.0.7 connection_creation_rate=20`,
@@ -142,7 +144,11 @@ func quotaOps(settings, removals []string) ([]kadm.AlterClientQuotaOp, error) {
 	var ops []kadm.AlterClientQuotaOp
 	for _, setting := range settings {
 		key, text, ok := strings.Cut(setting, "=")
-		value, err := strconv.ParseFloat(text, 64)
+		number, err := config.PlainValue(key, text)
+		if err != nil {
+			return nil, command.AsUsage(err)
+		}
+		value, err := strconv.ParseFloat(number, 64)
 		if !ok || key == "" || err != nil {
 			return nil, command.Usagef("quota set: %q is not a quota; write QUOTA=NUMBER", setting)
 		}

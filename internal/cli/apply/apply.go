@@ -49,7 +49,7 @@ type applyCommand struct {
 	givenPasswords map[string]string // by user, from passwordFile and passwordEnv
 	revoked        map[string]bool   // the deleted users whose stored password must be replaced, as of the last plan
 	registryURLs   []string          // of the built-in schema registry, for the client files; empty if it is off
-	// previewed has the deletions that the user was asked about. It is nil unless there was a preview.
+	// previewed has the destructive changes that the user was asked about. It is nil unless there was a preview.
 	previewed map[string]bool
 	made      []desired.Change // by all attempts
 	warnings  []string         // of the attempt that has succeeded
@@ -58,7 +58,7 @@ type applyCommand struct {
 const applyHelp = `Make the cluster match a YAML file of topics, applications, people, users, ACLs, quotas, schemas and settings:
 
   topics:
-    orders: {partitions: 6, settings: {retention.ms: 604800000}}
+    orders: {partitions: 6, settings: {retention.ms: 7d}}
     invoices: {partitions: 3}
   applications:
     billing: {reads: [orders], writes: [invoices], maxDelay: 5m}
@@ -70,13 +70,14 @@ cluster notifies you if the application falls behind or stops writing. docs/how-
 all keys.
 
 The whole file is validated before the first change, and it is safe to run the command again.
-Nothing is deleted without --prune, and no record without --delete-records.`
+Nothing is deleted without --prune, and no record without --delete-records. A deletion counts
+as destructive, and so does adding partitions to a topic, which cannot be undone.`
 
 // NewCommand returns `stele apply`.
 func NewCommand(e *command.Env) *cobra.Command {
 	c := &applyCommand{Env: e, confirm: command.Confirmation{Question: "Make these changes?"}}
-	c.confirm.Needed = func() bool { return !c.check && (c.prune || c.deleteRecords) }
 	var export bool
+	c.confirm.Needed = func() bool { return !c.check && !export }
 	cmd := &cobra.Command{
 		Use:   "apply FILE",
 		Short: "Set up topics, applications, users, ACLs, quotas and settings from a YAML file",
@@ -310,12 +311,16 @@ func (c *applyCommand) attempt(ctx context.Context, client *kgo.Client) error {
 	if err != nil {
 		return err
 	}
+	destructive := destructiveChanges(plan, losses)
 	if c.confirm.Previewing {
-		return final(c.preview(ctx, client, plan, losses))
+		c.previewed = destructive
+		if !c.confirm.ContinuesIfHarmless(len(destructive) == 0) {
+			return final(c.preview(ctx, client, plan, losses))
+		}
 	}
-	for _, deletion := range deletionsOf(plan, losses) {
-		if c.previewed != nil && !c.previewed[deletion] {
-			return final(fmt.Errorf("the cluster has changed since the preview, which did not have %q", deletion))
+	for change := range destructive {
+		if c.previewed != nil && !c.previewed[change] {
+			return final(fmt.Errorf("the cluster has changed since the preview, which did not have %q", change))
 		}
 	}
 	if len(plan.Changes) > 0 {
@@ -385,27 +390,21 @@ func (c *applyCommand) lineOfLoss(loss topics.ConfigLoss, changes []desired.Chan
 	return c.file.Sections["settings"]
 }
 
-// deletionsOf identifies the parts of a plan that need a confirmation.
-func deletionsOf(plan desired.Plan, losses []topics.ConfigLoss) (deletions []string) {
+// destructiveChanges identifies the parts of a plan that need a confirmation. The result is not nil.
+func destructiveChanges(plan desired.Plan, losses []topics.ConfigLoss) map[string]bool {
+	destructive := map[string]bool{}
 	for _, change := range plan.Changes {
-		if change.Action == desired.Delete {
-			deletions = append(deletions, change.String())
+		if change.IsDestructive() {
+			destructive[change.String()] = true
 		}
 	}
 	for _, loss := range losses {
-		deletions = append(deletions, loss.Topic+": "+loss.Cause)
+		destructive[loss.Topic+": "+loss.Cause] = true
 	}
-	return deletions
+	return destructive
 }
 
 func (c *applyCommand) preview(ctx context.Context, client *kgo.Client, plan desired.Plan, losses []topics.ConfigLoss) error {
-	c.previewed = map[string]bool{}
-	for _, deletion := range deletionsOf(plan, losses) {
-		c.previewed[deletion] = true
-	}
-	if c.confirm.ProceedsIfHarmless(len(c.previewed) == 0) {
-		return nil
-	}
 	var deleted []string
 	for _, change := range plan.Changes {
 		if change.Kind == desired.OfTopic && change.Action == desired.Delete {

@@ -110,7 +110,7 @@ func (c *applyCommand) showReport(verdict string, report applyReport) error {
 		return c.JSON(report)
 	}
 	c.PrintLine("%s", verdict)
-	// Whoever confirms a deletion must have seen it.
+	// Whoever confirms a destructive change must have seen it.
 	c.printChanges(report.Changes, c.confirm.Previewing)
 	c.PrintFirstLines(c.problemLines(report.Problems))
 	topicscmd.PrintLosses(c.Env, report.Losses)
@@ -142,12 +142,12 @@ func (c *applyCommand) showReport(verdict string, report applyReport) error {
 
 // printChanges prints a diff. A long diff shows the first changes of each kind, so that 200 new topics do not hide the
 // one password that is replaced.
-func (c *applyCommand) printChanges(changes []desired.Change, listsAllDeletions bool) {
+func (c *applyCommand) printChanges(changes []desired.Change, listsAllDestructive bool) {
 	const shownOfEachKind = 8
 	kindAndAction := func(change desired.Change) string { return string(change.Kind) + string(change.Action) }
 	for _, group := range humanize.GroupBy(changes, kindAndAction) {
 		shown := len(group)
-		isComplete := c.ListsAll(len(changes)) || (listsAllDeletions && group[0].Action == desired.Delete)
+		isComplete := c.ListsAll(len(changes)) || (listsAllDestructive && group[0].IsDestructive())
 		if !isComplete {
 			shown = min(shown, shownOfEachKind)
 		}

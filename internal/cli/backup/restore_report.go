@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/admin/restore"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/cli/command"
@@ -208,11 +209,11 @@ func printRestoredRetention(e *command.Env, topics []*restore.RestoredTopic) {
 	for _, topic := range topics {
 		for _, name := range slices.Sorted(maps.Keys(topic.Inherited)) {
 			inherited = append(inherited, fmt.Sprintf(
-				"%s: %s=%s becomes a topic setting, because this cluster's default would delete more records",
-				topic.Topic, name, topic.Inherited[name]))
+				"%s: %s becomes a topic setting, because this cluster's default would delete more records",
+				topic.Topic, config.ReadableSetting(name, topic.Inherited[name])))
 		}
 		for _, name := range slices.Sorted(maps.Keys(topic.Lifted)) {
-			setting := name + "=" + topic.Lifted[name]
+			setting := config.ReadableSetting(name, topic.Lifted[name])
 			e.PrintLine("%s gets %s=-1, because %s would delete restored records within a day. "+
 				"If that limit is right, "+
 				"set it again: stele config set --topic %s %s", topic.Topic, name, setting, topic.Topic, setting)

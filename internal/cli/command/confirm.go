@@ -44,6 +44,15 @@ func (c *Confirmation) ProceedsIfHarmless(isHarmless bool) bool {
 	return c.foundHarmless
 }
 
+// ContinuesIfHarmless is ProceedsIfHarmless for a command whose plan is too costly to make twice. If it returns true, the
+// preview has ended, and the present call of RunE goes on to make the change.
+func (c *Confirmation) ContinuesIfHarmless(isHarmless bool) bool {
+	if isHarmless && !c.DryRun {
+		c.Previewing = false
+	}
+	return !c.Previewing
+}
+
 // Destructive adds --dry-run, --yes and their help to a command, and makes the command ask in a terminal.
 //
 // In a terminal, cmd.RunE is called twice: with c.previewing set, and again after the answer. So no time limit runs and
@@ -78,7 +87,7 @@ func (e *Env) runConfirmed(ctx context.Context, c *Confirmation, canAsk bool, ru
 		return err
 	}
 	switch {
-	case c.NothingToDo:
+	case c.NothingToDo, !c.Previewing:
 		return nil
 	case c.foundHarmless:
 		c.Previewing = false

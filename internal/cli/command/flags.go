@@ -1,14 +1,18 @@
 package command
 
 import (
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // NamesOf converts the values that a flag accepts to strings.
@@ -64,18 +68,48 @@ func ShortPath(cmd *cobra.Command) string { return strings.TrimPrefix(cmd.Comman
 // ParserName matches the prefix of strconv errors, which is noise to users.
 var ParserName = regexp.MustCompile(`strconv\.\w+: parsing ".*": `)
 
-// ParseSettings reads name=value pairs.
+// ParseSettings reads name=value pairs. A value with a unit, such as 7d, becomes Kafka's number.
 func ParseSettings(settings []string) (map[string]*string, error) {
 	configs := map[string]*string{}
 	for _, setting := range settings {
 		name, value, ok := strings.Cut(setting, "=")
 		if name = strings.TrimSpace(name); !ok || name == "" {
-			return nil, Usagef("%q is not a setting: write name=value, such as retention.ms=3600000", setting)
+			return nil, Usagef("%q is not a setting: write name=value, such as retention.ms=7d", setting)
 		}
 		if _, twice := configs[name]; twice {
 			return nil, Usagef("%s is given twice", name)
 		}
-		configs[name] = &value
+		plain, err := config.PlainValue(name, value)
+		if err != nil {
+			return nil, AsUsage(err)
+		}
+		configs[name] = &plain
 	}
 	return configs, nil
+}
+
+// AcceptDays lets each flag for a duration in a tree of commands also take days, as in 7d.
+func AcceptDays(cmd *cobra.Command) {
+	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
+		if flag.Value.Type() == "duration" {
+			flag.Value = durationWithDays{flag.Value}
+			// The help hides a default of zero only if it knows the type, or the text is "0".
+			if flag.DefValue == "0s" {
+				flag.DefValue = "0"
+			}
+		}
+	})
+	for _, child := range cmd.Commands() {
+		AcceptDays(child)
+	}
+}
+
+type durationWithDays struct{ pflag.Value }
+
+func (d durationWithDays) Set(text string) error {
+	duration, err := humanize.ParseDuration(text)
+	if err != nil {
+		return errors.New("expected a duration such as 30s, 12h or 7d")
+	}
+	return d.Value.Set(duration.String())
 }

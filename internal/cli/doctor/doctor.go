@@ -40,8 +40,8 @@ Unless the cluster listens only on loopback addresses, it also lists the risks t
 unfit for production, such as a listener without a login, or a topic that one failure would stop.
 Risks change the exit status only with --production.
 
-With --since it shows the incidents of a period of the last week instead, beside the changes made
-before them, and the traffic, errors and lag. The exit status is then 0 whatever has happened.
+With --since it sums up a period of the last week instead: the incidents, the changes made before
+them, and the traffic. --verbose shows all of that. Incidents do not change the exit status.
 
 The exit status is 1 if something is wrong or could not be checked. Name several bootstrap
 servers, so that one responds. With ACLs it needs DESCRIBE on the cluster and on all topics and
@@ -59,6 +59,9 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if past != (pastFlags{}) {
 				return doctorOfThePast(e, cmd, past)
+			}
+			if e.Verbose {
+				return command.Usagef("--verbose needs --since; to see more of the present, use --notes or --output json")
 			}
 			if cmd.Flags().Changed("can-stop") {
 				o.CanStop = &node
@@ -87,7 +90,7 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
 	flags.DurationVar(&wait, "wait", 0, "repeat the checks until they pass, for at most this long")
 	flags.DurationVar(&o.Timeout, "timeout", snapshot.DefaultTimeout,
 		"time limit of one pass; a broker gets half of it. The default grows if all bootstrap servers are slow")
-	past.register(cmd)
+	past.register(e, cmd)
 	cmd.AddCommand(newDoctorAcknowledge(e))
 	return cmd
 }

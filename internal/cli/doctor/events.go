@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/cli/command"
+	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/internal/telemetry/nodehistory"
 )
@@ -251,7 +252,7 @@ func eventLine(e *events.Event) string {
 	}
 	var details []string
 	for _, name := range slices.Sorted(maps.Keys(e.Details)) {
-		details = append(details, name+"="+e.Details[name])
+		details = append(details, name+"="+report.ReadableDetail(e, name))
 	}
 	if details != nil {
 		text += " (" + strings.Join(details, " ") + ")"

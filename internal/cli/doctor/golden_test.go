@@ -48,6 +48,8 @@ func doctorCases() []transcript.Case {
 			func(e *command.Env) error {
 				return showReport(e, report.Verdict(diagnosis, rules.Options{}), diagnosis)
 			}),
+		transcript.Of("doctor --since 15m", "13 incidents and 42 changes",
+			func(e *command.Env) error { return showPeriod(e, badMinutes()) }),
 	}
 }
 

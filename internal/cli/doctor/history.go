@@ -41,8 +41,9 @@ type pastFlags struct {
 	bundle string
 }
 
-func (f *pastFlags) register(cmd *cobra.Command) {
+func (f *pastFlags) register(e *command.Env, cmd *cobra.Command) {
 	f.period.register(cmd)
+	cmd.Flags().BoolVarP(&e.Verbose, "verbose", "v", false, "with --since, show the evidence, all changes and the traffic over time")
 	cmd.Flags().StringVar(&f.bundle, "bundle", "", "read this `file` of stele debug bundle instead of a cluster")
 }
 
@@ -108,14 +109,14 @@ func showPeriod(e *command.Env, h report.History) error {
 		return e.JSON(h)
 	}
 	e.PrintLine("%s", h.Verdict)
+	if !e.Verbose {
+		showSummary(e, h)
+		return nil
+	}
 	for _, incident := range h.Incidents {
 		showPastIncident(e, incident)
 	}
-	heading := "All changes:"
-	if len(h.Changes) > eventsShown {
-		heading = fmt.Sprintf("The last %d changes (--output json has all):", eventsShown)
-	}
-	printSection(e, heading, eventLines(h.Changes[max(0, len(h.Changes)-eventsShown):]))
+	printSection(e, "All changes:", eventLines(h.AllChanges()))
 	if len(h.Traffic) > 0 {
 		t := command.Table{Header: []string{"FROM", "IN/S", "OUT/S", "BUSIEST TOPIC", "FAILED", "TOP ERROR",
 			"HIGHEST LAG"}}
@@ -143,17 +144,31 @@ func showPastIncident(e *command.Env, incident report.PastIncident) {
 	for _, consequence := range view.Consequences {
 		showConsequence(e, consequence)
 	}
-	var lines []string
-	for _, line := range eventLines(incident.Before) {
-		lines = append(lines, "before: "+line)
+	for _, change := range incident.RelatedChanges() {
+		e.PrintLine("%srelated change at %s: %s", findingIndent, humanize.Time(&change.Time), report.DescribeChange(change))
 	}
-	for _, line := range eventLines(incident.During) {
-		lines = append(lines, "during: "+line)
+}
+
+// showSummary prints at most 24 lines, with the verdict.
+func showSummary(e *command.Env, h report.History) {
+	summary := h.Summary()
+	var incidents, changes []string
+	for _, i := range summary.Incidents {
+		incidents = append(incidents, fmt.Sprintf("%-8s  %s: %s", strings.ToUpper(i.Severity), i.Span(), i.Headline()))
 	}
-	if incident.MoreChanges > 0 {
-		lines = append(lines, "and "+humanize.Plural(incident.MoreChanges, "earlier change")+"; stele events lists all")
+	for _, change := range summary.Changes {
+		changes = append(changes, humanize.Time(&change.Time)+"  "+report.DescribeChange(change))
 	}
-	e.PrintIndented(findingIndent, lines)
+	printSection(e, summary.IncidentsTitle+":", incidents)
+	printSection(e, summary.ChangesTitle+":", changes)
+	e.PrintLine("")
+	if summary.Traffic != "" {
+		e.PrintLine("%s", summary.Traffic)
+	}
+	if len(h.Unknown) > 0 {
+		e.PrintLine("The history has %s; the first: %s.", humanize.Plural(len(h.Unknown), "gap"), h.Unknown[0])
+	}
+	e.PrintLine("--verbose shows each incident with its evidence, all changes, and the traffic over time.")
 }
 
 func eventLines(recorded []*events.Event) (lines []string) {

@@ -64,18 +64,11 @@ func withWatchedCluster(e *command.Env, cmd *cobra.Command, f func(context.Conte
 	// A broker takes up to notify.Timeout to find out that a receiver does not respond.
 	limits := command.Limits{Total: 2 * admin.RequestTimeout, Request: notify.Timeout + admin.QueryTimeout}
 	return e.WithClient(cmd, limits, func(ctx context.Context, client *kgo.Client) error {
-		direct, err := admin.Connect(ctx, client, time.Second)
+		direct, status, err := admin.ConnectToWatched(ctx, client)
 		if err != nil {
 			return err
 		}
 		defer direct.Close()
-		probing, cancel := context.WithTimeout(ctx, 2*time.Second)
-		defer cancel()
-		direct.Probe(probing)
-		status, err := direct.Watch(ctx)
-		if err != nil {
-			return err
-		}
 		return f(ctx, watchedCluster{direct, client, status})
 	})
 }
@@ -101,9 +94,6 @@ func (c watchedCluster) setReceiver(ctx context.Context, receiver notify.Receive
 	}
 	return topics.AlterConfigs(ctx, c.client, topics.ConfigTarget{AllBrokers: true}, changes, false)
 }
-
-var errNotWatching = errors.New("the cluster does not check itself, so it sends no notifications; remove " +
-	"doctor.interval.ms=0 from the settings of the brokers, and restart them")
 
 func newNotifyAdd(e *command.Env) *cobra.Command {
 	var receiver notify.Receiver
@@ -181,7 +171,7 @@ func checkReceiver(receiver notify.Receiver) error {
 
 func addReceiver(ctx context.Context, e *command.Env, c watchedCluster, receiver notify.Receiver) error {
 	if c.status.IntervalMs == 0 {
-		return errNotWatching
+		return admin.ErrNotWatching
 	}
 	results, err := c.TestNotification(ctx, c.status.Watcher, extension.NotificationTest{Receiver: receiver.Name, URL: receiver.URL})
 	if err != nil {
@@ -197,21 +187,11 @@ func addReceiver(ctx context.Context, e *command.Env, c watchedCluster, receiver
 		return e.JSON(results)
 	}
 	e.PrintLine("The receiver %s has accepted a test message, and now gets %s.", receiver.Name,
-		whatReceiverGets(receiver.Name, receiver.CriticalOnly))
+		admin.WhatReceiverGets(receiver.Name, receiver.CriticalOnly))
 	if c.has(receiver.Name) {
 		e.PrintLine("Its earlier URL was replaced.")
 	}
 	return nil
-}
-
-func whatReceiverGets(name string, criticalOnly bool) string {
-	switch {
-	case config.ReceiverKind(name) == notify.Heartbeat:
-		return "a request after each check"
-	case criticalOnly:
-		return "critical problems"
-	}
-	return "warnings and critical problems"
 }
 
 func firstFailedTest(results []extension.NotificationResult) error {
@@ -243,29 +223,16 @@ func showReceivers(e *command.Env, status extension.WatchStatus) error {
 		return e.JSON(status)
 	}
 	receivers := command.Table{Header: []string{"RECEIVER", "GETS", "LAST SUCCESS", "FAILURE"}}
-	failing := 0
 	for _, r := range status.Receivers {
 		var lastSuccess *time.Time
 		if !r.LastSuccess.IsZero() {
 			lastSuccess = &r.LastSuccess
 		}
-		if r.Failures > 0 {
-			failing++
-		}
-		receivers.Add(r.Name, whatReceiverGets(r.Name, r.CriticalOnly), humanize.Time(lastSuccess),
+		receivers.Add(r.Name, admin.WhatReceiverGets(r.Name, r.CriticalOnly), humanize.Time(lastSuccess),
 			humanize.Text(r.Error))
 	}
-	switch {
-	case status.IntervalMs == 0:
-		e.PrintSentence(errNotWatching.Error())
-	case len(status.Receivers) == 0:
-		e.PrintLine("Nobody is notified of problems; `stele notify add` adds a receiver.")
-	case failing > 0:
-		e.PrintLine("Notifications to %d of %s are failing.", failing,
-			humanize.Plural(len(status.Receivers), "receiver"))
-	default:
-		e.PrintLine("The cluster notifies %s.", humanize.Plural(len(status.Receivers), "receiver"))
-	}
+	verdict, _ := admin.NotificationVerdict(status)
+	e.PrintSentence(verdict)
 	if !status.CheckedAt.IsZero() {
 		e.PrintLine("Broker %d last checked the cluster at %s: %s.", status.Watcher, humanize.Time(&status.CheckedAt),
 			humanize.Plural(len(status.Incidents)+status.Hidden, "open incident"))
@@ -301,7 +268,7 @@ func testReceivers(
 	ctx context.Context, e *command.Env, c watchedCluster, test extension.NotificationTest, fromAll bool,
 ) (err error) {
 	if c.status.IntervalMs == 0 {
-		return errNotWatching
+		return admin.ErrNotWatching
 	}
 	var results []extension.NotificationResult
 	if fromAll {

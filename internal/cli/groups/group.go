@@ -35,8 +35,11 @@ func NewCommand(e *command.Env) *cobra.Command {
 func newGroupList(e *command.Env) *cobra.Command {
 	var states []string
 	cmd := &cobra.Command{
-		Use:     "list",
-		Short:   "List groups and their states",
+		Use:   "list",
+		Short: "List groups with their state and lag",
+		Long: `List groups with their state and lag.
+
+LAG is the number of records that the group has yet to read. DELAY is how long the oldest of them has waited.`,
 		Example: "  stele group list\n  stele group list --state Stable --output json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -45,22 +48,36 @@ func newGroupList(e *command.Env) *cobra.Command {
 				return err
 			}
 			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
-				groups, missing, err := groups.List(ctx, client, wanted)
+				listed, missing, err := groups.List(ctx, client, wanted)
 				if err != nil {
 					return err
 				}
 				e.Incomplete(missing)
-				t := command.Table{Header: []string{"GROUP", "STATE", "PROTOCOL TYPE", "COORDINATOR"}}
-				for _, g := range groups {
-					t.Add(g.Group, g.State, humanize.Text(g.ProtocolType), g.Coordinator)
+				// ctx ends when one broker is unreachable, which must not cost the lags that the others report.
+				totals, unknown := groups.Totals(cmd.Context(), client, listed)
+				// The list of groups is complete, and scripts rely on it while a broker is down. So this is no failure.
+				if unknown != nil && missing == nil {
+					fmt.Fprintln(e.Err, "note:", humanize.OneLine(unknown.Error()))
 				}
-				return e.Show(groups, t)
+				return showGroupList(e, totals)
 			})
 		},
 	}
 	cmd.Flags().StringSliceVar(&states, "state", nil, "only groups in these states: "+strings.Join(groupStates, ", "))
 	command.CompleteFlag(cmd, "state", groupStates...)
 	return cmd
+}
+
+func showGroupList(e *command.Env, totals []groups.Total) error {
+	t := command.Table{Header: []string{"GROUP", "STATE", "PROTOCOL TYPE", "COORDINATOR", "LAG", "DELAY"}}
+	for _, g := range totals {
+		delay := "-"
+		if g.LagTime != nil && g.Lag > 0 {
+			delay = humanize.Duration(g.LagTime.OrZero())
+		}
+		t.Add(g.Group, g.State, humanize.Text(g.ProtocolType), g.Coordinator, humanize.Number(g.Lag), delay)
+	}
+	return e.Show(totals, t)
 }
 
 // groupStates are the states of every kind of group, as Kafka names them.

@@ -8,7 +8,7 @@ topics:
   orders:
     partitions: 6 # at most this many instances of an application share the reading
     settings:
-      retention.ms: 604800000 # records are deleted after seven days
+      retention.ms: 7d # older records are deleted
 
 # Each person gets a login of their own in clients/NAME, for the console and the commands. A role is viewer, operator or admin.
 people:

@@ -40,11 +40,12 @@ func newTopicAlter(e *command.Env) *cobra.Command {
 The copying continues after Ctrl-C. Run the command again to follow it and to remove the
 throttle, or give the former factor to go back.
 
-A change counts as destructive if a setting would delete existing records, if replicas are
-removed, or if the plan for new replicas has a warning, such as too little disk space.`,
+A change counts as destructive if it adds partitions, which cannot be removed, if a setting would
+delete existing records, if replicas are removed, or if the plan for new replicas has a warning,
+such as too little disk space.`,
 		Example: `  stele topic alter orders --partitions 24
   stele topic alter orders --replication-factor 3 --throttle 50MB
-  stele topic alter orders --config retention.ms=3600000 --delete-config flush.messages`,
+  stele topic alter orders --config retention.ms=12h --delete-config flush.messages`,
 		Args: cobra.ExactArgs(1),
 		PreRunE: func(cmd *cobra.Command, args []string) (err error) {
 			c.topic = args[0]
@@ -130,14 +131,23 @@ func (c *alterCommand) preview(ctx context.Context, client *kgo.Client, replicas
 		return err
 	}
 	risksReplicas := replicas != nil && (replicas.RemovesReplicas || len(replicas.Status.Warnings) > 0)
-	if c.confirm.ProceedsIfHarmless(len(losses) == 0 && !risksReplicas) {
+	if c.confirm.ProceedsIfHarmless(len(losses) == 0 && !risksReplicas && c.partitions == 0) {
 		return nil
 	}
 	if err := c.validate(ctx, client); err != nil {
 		return err
 	}
+	var growth *partitionGrowth
+	if c.partitions > 0 {
+		state, err := admin.DescribeTopicState(ctx, client, c.topic)
+		if err != nil {
+			return err
+		}
+		growth = &partitionGrowth{From: len(state.Partitions), To: c.partitions}
+		c.PrintLine("%s", topics.GrowthWarning(c.topic, growth.From, growth.To))
+	}
 	if c.Output == "json" {
-		return c.JSON(settingsPreview{[]string{target.String()}, losses, replicas})
+		return c.JSON(settingsPreview{[]string{target.String()}, losses, replicas, growth})
 	}
 	PrintLosses(c.Env, losses)
 	if replicas != nil {

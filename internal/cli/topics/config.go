@@ -43,7 +43,7 @@ func NewConfigCommand(e *command.Env) *cobra.Command {
 		Use:   "config",
 		Short: "Show and change the configuration of topics, groups and brokers",
 		Example: `  stele config get --topic orders
-  stele config set --topic orders retention.ms=3600000`,
+  stele config set --topic orders retention.ms=7d`,
 	}
 	cmd.AddCommand(newConfigGet(e), newConfigSet(e))
 	return cmd
@@ -93,7 +93,7 @@ func showConfigs(e *command.Env, target topics.ConfigTarget, entries []kadm.Conf
 			value = "(hidden)"
 		}
 		rows = append(rows, topics.Config{Name: entry.Key, Value: value, Source: entry.Source.String()})
-		t.Add(entry.Key, value, entry.Source)
+		t.Add(entry.Key, config.ReadableValue(entry.Key, value), entry.Source)
 	}
 	for _, name := range names {
 		if !found[name] {
@@ -114,12 +114,14 @@ func newConfigSet(e *command.Env) *cobra.Command {
 		Short: "Change settings, or reset them to their defaults",
 		Long: `Change settings, or reset them to their defaults.
 
+A duration or a size may have a unit, as in 30s, 12h, 7d, 10GB or 512MiB. A retention may be "unlimited".
+
 A change counts as destructive if it would delete existing records, as a lower retention can.
 That includes a default of the brokers which topics inherit.`,
-		Example: `  stele config set --topic orders retention.ms=3600000 flush.messages=1
+		Example: `  stele config set --topic orders retention.ms=12h retention.bytes=10GB
   stele config set --topic orders --delete retention.ms
   stele config set --group workers share.auto.offset.reset=earliest
-  stele config set --all-brokers log.retention.ms=86400000`,
+  stele config set --all-brokers log.retention.ms=30d`,
 		RunE: func(cmd *cobra.Command, settings []string) error {
 			if err := checkConfigTarget(target, cmd); err != nil {
 				return err
@@ -158,9 +160,15 @@ That includes a default of the brokers which topics inherit.`,
 
 // settingsPreview is the JSON form of the previews of config set and topic alter.
 type settingsPreview struct {
-	Checked  []string               `json:"checked"`
-	Losses   []topics.ConfigLoss    `json:"losses,omitempty"`
-	Replicas *reassign.FactorChange `json:"replicas,omitempty"`
+	Checked    []string               `json:"checked"`
+	Losses     []topics.ConfigLoss    `json:"losses,omitempty"`
+	Replicas   *reassign.FactorChange `json:"replicas,omitempty"`
+	Partitions *partitionGrowth       `json:"partitions,omitempty"`
+}
+
+type partitionGrowth struct {
+	From int `json:"from"`
+	To   int `json:"to"`
 }
 
 func previewConfigs(

@@ -25,7 +25,7 @@ func TestOutputMatchesGoldenFiles(t *testing.T) {
 func sampleTopic(name string, partitions int32, fault func(*topics.Partition)) topics.Topic {
 	return topics.Topic{
 		Topic: name, TopicID: "D5C6Y4AvTNmjEPSaBepjYg", MinISR: 2,
-		Durability: "acknowledged with acks=all = in the page cache of every in-sync replica, at least 2 of 3",
+		InWords: topics.InWords(map[string]string{"cleanup.policy": "delete", "retention.ms": "604800000", "min.insync.replicas": "2"}, 3),
 		Partitions: transcript.Each(partitions, func(i int32) topics.Partition {
 			replicas := []int32{1 + i%3, 1 + (i+1)%3, 1 + (i+2)%3}
 			p := topics.Partition{

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/admin/topics"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	backupcmd "github.com/stelelog/stele/internal/cli/backup"
 	"github.com/stelelog/stele/internal/cli/command"
@@ -144,7 +145,7 @@ func topicOverview(views []topics.Topic) command.Table {
 	for _, view := range slices.Concat(troubled, healthy) {
 		var settings []string
 		for _, c := range view.Configs {
-			settings = append(settings, c.Name+"="+c.Value)
+			settings = append(settings, config.ReadableSetting(c.Name, c.Value))
 		}
 		t.Add(view.Topic, len(view.Partitions), command.Count(view.Partitions, isUnhealthy),
 			len(view.Partitions[0].Replicas), view.MinISR, humanize.Text(strings.Join(settings, " ")))
@@ -154,9 +155,9 @@ func topicOverview(views []topics.Topic) command.Table {
 
 func printTopicSettings(e *command.Env, view topics.Topic) {
 	e.PrintLine("%s  id %s", view.Topic, view.TopicID)
-	e.PrintLine("  %s", view.Durability)
+	e.PrintIndented("  ", view.InWords)
 	for _, c := range view.Configs {
-		e.PrintLine("  %s=%s", c.Name, c.Value)
+		e.PrintLine("  %s", config.ReadableSetting(c.Name, c.Value))
 	}
 	for _, wait := range view.RetentionWaits {
 		e.PrintLine("  Retention waits: %s.", wait.Describe())

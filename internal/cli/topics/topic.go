@@ -43,7 +43,7 @@ func newTopicCreate(e *command.Env) *cobra.Command {
 		Use:   "create TOPIC...",
 		Short: "Create topics",
 		Example: `  stele topic create orders
-  stele topic create orders --partitions 12 --config retention.ms=86400000
+  stele topic create orders --partitions 12 --config retention.ms=30d
   stele topic create orders --if-not-exists --config cleanup.policy=compact,delete`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, topicNames []string) error {

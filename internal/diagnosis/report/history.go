@@ -34,6 +34,9 @@ type History struct {
 	Traffic []Traffic       `json:"traffic"`
 	// Unknown describes what the rest does not cover.
 	Unknown []string `json:"unknown"`
+
+	// earlier has the changes before the period that are less than half an hour before an incident, or during one.
+	earlier []*events.Event
 }
 
 // PastIncident is an incident with the changes around it, which may or may not have caused or ended it.
@@ -48,29 +51,20 @@ type PastIncident struct {
 	nearby []*events.Event // all changes before and during the incident
 }
 
-// RankedChanges has the changes before and during an incident. Each list has the last ten, oldest first.
-type RankedChanges struct {
-	// Related changes concern a topic, group or node that the incident names.
-	Related, Others []*events.Event
-	// Omitted counts the changes that did not fit.
-	Omitted int
+// RelatedChanges returns those changes before and during the incident that concern a topic, group or node which the
+// incident names. It returns the last ten, oldest first.
+func (i PastIncident) RelatedChanges() []*events.Event {
+	related := slices.DeleteFunc(slices.Clone(i.nearby), func(change *events.Event) bool { return !i.isRelated(change) })
+	return related[max(0, len(related)-maxChangesShown):]
 }
 
-// RankChanges separates the related changes from the others, so that many others cannot displace a related change.
-func (i PastIncident) RankChanges() (ranked RankedChanges) {
-	findings := append([]extension.IncidentFinding{i.Cause}, i.Consequences...)
-	for _, change := range i.nearby {
-		if slices.ContainsFunc(findings, func(f extension.IncidentFinding) bool { return concerns(change, f) }) {
-			ranked.Related = append(ranked.Related, change)
-		} else {
-			ranked.Others = append(ranked.Others, change)
-		}
-	}
-	ranked.Related = ranked.Related[max(0, len(ranked.Related)-maxChangesShown):]
-	ranked.Others = ranked.Others[max(0, len(ranked.Others)-maxChangesShown):]
-	ranked.Omitted = len(i.nearby) - len(ranked.Related) - len(ranked.Others)
-	return ranked
+func (i PastIncident) isRelated(change *events.Event) bool {
+	isConcerned := func(f extension.IncidentFinding) bool { return concerns(change, f) }
+	return isConcerned(i.Cause) || slices.ContainsFunc(i.Consequences, isConcerned)
 }
+
+// AllChanges returns Changes, preceded by the changes before the period that may have caused one of its incidents.
+func (h History) AllChanges() []*events.Event { return slices.Concat(h.earlier, h.Changes) }
 
 func concerns(change *events.Event, f extension.IncidentFinding) bool {
 	switch {
@@ -195,6 +189,9 @@ func (h *History) addIncident(incident extension.Incident, changes []*events.Eve
 	added.Before = newest(between(changes, incident.Started.Add(-changesBefore), incident.Started))
 	added.During = newest(between(changes, incident.Started, end))
 	h.Incidents = append(h.Incidents, added)
+	if earlier := between(changes, incident.Started.Add(-changesBefore), h.Since); len(earlier) > len(h.earlier) {
+		h.earlier = earlier
+	}
 	if incident.Started.Before(h.Since) {
 		h.unknown("an incident began before this period; for the changes before it, start the period at %s",
 			humanize.Time(&incident.Started))

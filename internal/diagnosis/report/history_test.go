@@ -61,8 +61,8 @@ func TestOtherChangesDoNotDisplaceARelatedChange(t *testing.T) {
 	for range 12 {
 		incident.nearby = append(incident.nearby, &events.Event{Topic: "logs"})
 	}
-	if got := incident.RankChanges(); len(got.Related) != 1 || len(got.Others) != 10 || got.Omitted != 2 {
-		t.Errorf("got %+v, want 1 related change, 10 others and 2 omitted", got)
+	if got := incident.RelatedChanges(); len(got) != 1 || got[0].Topic != "orders" {
+		t.Errorf("got %+v, want only the change of orders", got)
 	}
 }
 

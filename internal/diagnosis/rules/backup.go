@@ -155,7 +155,7 @@ func (s *Snapshot) checkStoreSettings() []Finding {
 	f := Finding{
 		Check: StoreMismatch, Severity: Warning,
 		Advice: "give all brokers the same remote.log.storage.* settings, and set the interval for all of them with " +
-			"`stele config set --all-brokers remote.log.backup.interval.ms=MS`; until then a restore may lack the " +
+			"`stele config set --all-brokers remote.log.backup.interval.ms=5m`; until then a restore may lack the " +
 			"partitions that some of them lead",
 	}
 	brokersWith := map[string][]int32{}

@@ -220,8 +220,8 @@ func (s *Snapshot) atRisk(g *groups.GroupLag, partitions []groups.PartitionLag, 
 		// One record with a very old timestamp must not suggest keeping everything for years.
 		set := max(s.setting(topic, name), 1)
 		now := max(set, min(needed[name], max(saturate.Add(set, set), 24*time.Hour.Milliseconds())))
-		f.Evidence = slices.Insert(f.Evidence, 0, name+" is "+s.Configs[topic][name])
-		f.Fix += fmt.Sprintf(" %s=%d", name, saturate.Add(now, saturate.Add(now, now)))
+		f.Evidence = slices.Insert(f.Evidence, 0, name+" is "+config.ReadableValue(name, s.Configs[topic][name]))
+		f.Fix += " " + roundedSetting(name, saturate.Add(now, saturate.Add(now, now)))
 	}
 	return []Finding{f}
 }

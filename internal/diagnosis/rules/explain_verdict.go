@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
@@ -274,8 +275,8 @@ func (p *PartitionExplanation) diagnoseProgress(members bool) {
 		p.setFinding(FindingAtRisk, fmt.Sprintf("%s; retention may delete from %d on in %s", behind, p.CommittedOffset,
 			humanize.Duration(time.Duration(*p.UntilRetention))),
 			fmt.Sprintf(
-				"stele topic alter %s --config retention.ms=... (now %d; retention.bytes %d), or consume faster",
-				p.Topic, p.Retention.Ms, p.Retention.Bytes))
+				"stele topic alter %s --config retention.ms=... (now %s and %s), or consume faster", p.Topic,
+				config.ReadableSetting("retention.ms", p.Retention.Ms), config.ReadableSetting("retention.bytes", p.Retention.Bytes)))
 	case p.Lag > 0 && p.StableLag == 0, p.trouble == GroupBlocked: // the latter can be at a marker before it
 		p.setFinding(FindingTransaction,
 			fmt.Sprintf("%s; read_committed consumers cannot pass the last stable offset %d", behind,

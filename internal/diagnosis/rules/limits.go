@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -277,8 +278,8 @@ func (u brokerUsage) remedy(help limitHelp, usages []brokerUsage) (advice, fix s
 		raised := min(2*max(one.Used, one.Limit), cmp.Or(help.highest, math.MaxInt32))
 		if raised > one.Limit {
 			// A value for one broker takes precedence over all others, so this works wherever the present one was set.
-			commands = append(commands,
-				fmt.Sprintf("stele config set --broker %d %s=%d", one.broker, humanize.ShellQuote(one.Name), raised))
+			setting := humanize.ShellQuote(config.ReadableSetting(one.Name, raised))
+			commands = append(commands, fmt.Sprintf("stele config set --broker %d %s", one.broker, setting))
 		}
 	}
 	if len(commands) == 0 {

@@ -184,7 +184,7 @@ func (s *Snapshot) describeChange(e *events.Event) string {
 	case e.Kind == events.BrokerChange:
 		return fmt.Sprintf("%s (broker %s)%s", e.Message, e.Details["broker"], prefixed(": ", e.Cause))
 	case e.Kind == events.ConfigChange:
-		return describeSetting(e) + by
+		return DescribeSetting(e) + by
 	case e.Kind == events.Admin && e.Details["nodeId"] != "":
 		return fmt.Sprintf("%s (node %s)%s", e.Message, e.Details["nodeId"], by)
 	case e.Reason == events.PartitionsAdded:
@@ -211,9 +211,10 @@ func (s *Snapshot) describeChange(e *events.Event) string {
 	return e.Message + by
 }
 
-// describeSetting describes an event of the kind ConfigChange.
-func describeSetting(e *events.Event) string {
-	name, was, value := e.Details["name"], e.Details["was"], e.Details["value"]
+// DescribeSetting describes an event of the kind ConfigChange.
+func DescribeSetting(e *events.Event) string {
+	name := e.Details["name"]
+	was, value := config.ReadableValue(name, e.Details["was"]), config.ReadableValue(name, e.Details["value"])
 	resource := e.Details["resource"]
 	if strings.TrimSpace(resource) == "broker" {
 		resource = "all brokers" // the defaults of the cluster are those of the broker without a name

@@ -44,7 +44,7 @@ func TestNotesStateFactsAndAreNoFindings(t *testing.T) {
 	report := s.Diagnose()
 	want := []string{
 		"the network between broker 1 and broker 2 has lost packets in 20 of the last 30 seconds",
-		"1m ago, topic t, topic u: retention.ms was changed from its default to 1000, by client ops at 10.0.0.9",
+		"1m ago, topic t, topic u: retention.ms was changed from its default to 1s, by client ops at 10.0.0.9",
 	}
 	if len(report.Findings) != 0 || !slices.Equal(Summaries(report.Notes), want) {
 		t.Errorf("want no finding and the notes %q, got %+v and %q", want, report.Findings, Summaries(report.Notes))
@@ -218,7 +218,7 @@ func TestLossThatIsReportedTwiceCountsOnce(t *testing.T) {
 func TestAnEmptyNotificationFilterIsDescribedByItsEffect(t *testing.T) {
 	t.Parallel()
 	change := &events.Event{Kind: events.ConfigChange, Details: map[string]string{"name": "notify.critical.only"}}
-	if got := describeSetting(change); !strings.Contains(got, "include warnings") {
+	if got := DescribeSetting(change); !strings.Contains(got, "include warnings") {
 		t.Errorf("got %q, want it to say that notifications include warnings", got)
 	}
 }

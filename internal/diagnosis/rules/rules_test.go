@@ -116,7 +116,7 @@ func TestRules(t *testing.T) {
 			dir := &s.Dirs[1][0]
 			dir.Total, dir.Usable, dir.Size, dir.Replicas = 1e8, 1e7, 8e7, []brokers.Replica{{Topic: "t", Size: 8e7}}
 			s.Configs["t"]["segment.bytes"] = "1073741824"
-		}, "disk-filling skew", "--topic=t segment.bytes=20000000 retention.ms=1`"},
+		}, "disk-filling skew", "--topic=t segment.bytes=20MB retention.ms=1ms`"},
 		"an unused group is close to retention.bytes": {func(s *Snapshot) {
 			lagging(1, groups.PartitionLag{Lag: 90, Exact: true}, 1000)(s)
 			s.UnusedGroups = map[string]bool{"-g0": true}
@@ -137,7 +137,7 @@ func TestRules(t *testing.T) {
 		"a group is far from retention.bytes": {lagging(1, groups.PartitionLag{Lag: 50, Exact: true}, 1000), "", ""},
 		"many groups are close to retention.bytes": {
 			lagging(500, groups.PartitionLag{Lag: 90, Exact: true}, 1000),
-			strings.Repeat(RetentionRisk+" ", MaxPerCheck) + RetentionRisk, "retention.bytes=3000",
+			strings.Repeat(RetentionRisk+" ", MaxPerCheck) + RetentionRisk, "retention.bytes=3kB",
 		},
 		"remote records expire":             {lagging(1, groups.PartitionLag{Lag: 9}, 0), RetentionRisk, "retention.ms="},
 		"one offset may be a commit marker": {lagging(1, groups.PartitionLag{Lag: 1}, 0), "", ""},

@@ -2,16 +2,37 @@ package rules
 
 import (
 	"fmt"
+	"strings"
+	"unicode"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/saturate"
 )
 
 const raiseMemoryAdvice = "; if this use is expected, and the nodes have the memory, this command raises the limit"
 
 // raiseMemory returns the command that sets a limit on all nodes, because coordinators and the controller move.
 func raiseMemory(setting string, bytes int64) string {
-	return fmt.Sprintf("stele config set --all-brokers %s=%d", setting, bytes)
+	return "stele config set --all-brokers " + roundedSetting(setting, bytes)
+}
+
+// roundedSetting returns name=value for advice on a size or on milliseconds. It rounds a computed value up by at most a
+// tenth, so that the value has a unit: 4d4h13m becomes 101h.
+func roundedSetting(name string, value int64) string {
+	units := []int64{1 << 30, 1 << 20, 1 << 10}
+	if strings.HasSuffix(name, ".ms") {
+		units = []int64{24 * hourMs, hourMs, minuteMs, 1000}
+	}
+	digits := strings.TrimRightFunc(config.ReadableValue(name, fmt.Sprint(value)), unicode.IsLetter)
+	isShort := len(digits) <= 3
+	for _, unit := range units {
+		if value >= 10*unit && !isShort {
+			return config.ReadableSetting(name, saturate.Add(value, unit-1)/unit*unit)
+		}
+	}
+	return config.ReadableSetting(name, value)
 }
 
 // shareUsedUp reports whether the largest user is being rejected. A rejected request leaves as much of the share unused

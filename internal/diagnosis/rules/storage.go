@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -147,9 +148,10 @@ func (s *Snapshot) activeSegmentAdvice(dir brokers.LogDir) string {
 	set := "stele config set --topic=" + humanize.ShellQuote(topic)
 	return fmt.Sprintf("enlarge the volume to keep all records; a lower retention.bytes may free nothing, because only whole "+
 		"segments are deleted, and each partition of %[1]s fits in one; if you can do without ALL records of %[1]s, "+
-		"`%[2]s segment.bytes=%[3]d retention.ms=1` deletes them, and also new ones; as soon as the space is free, run "+
-		"`%[2]s retention.bytes=%[3]d retention.ms=%[4]d`, which keeps the topic small; this command lists the sizes of all topics",
-		topic, set, quarter, s.setting(topic, "retention.ms"))
+		"`%[2]s %[3]s retention.ms=1ms` deletes them, and also new ones; as soon as the space is free, run "+
+		"`%[2]s %[4]s %[5]s`, which keeps the topic small; this command lists the sizes of all topics",
+		topic, set, roundedSetting("segment.bytes", quarter), roundedSetting("retention.bytes", quarter),
+		config.ReadableSetting("retention.ms", s.setting(topic, "retention.ms")))
 }
 
 // topicsBySize returns the topics in the directories, largest first, and their sizes in bytes.

@@ -59,7 +59,7 @@ func TestIncident_retention_overtook_a_commit(t *testing.T) {
 	s.skew = 0
 	s.write("orders", 0, 30)
 	s.keep("g", s.awaitOutput(explainBilling, "50 records from 100 to 149 were deleted before they were consumed",
-		"(cause: retention.ms)", "value=3600000", "by client ops"))
+		"(cause: retention.ms)", "value=1h", "by client ops"))
 }
 
 // loseWhatWasRead has an application read 120 records, of which an unclean election then loses the last 30.

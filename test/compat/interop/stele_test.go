@@ -228,7 +228,7 @@ func (c steleCLI) admin(ctx context.Context, r adminRequest) (a adminResponse, e
 			}
 		}
 	case "create-partitions":
-		err = c.runJSON(ctx, nil, "topic", "alter", r.Topic, "--partitions", strconv.Itoa(int(r.Partitions)))
+		err = c.runJSON(ctx, nil, "topic", "alter", r.Topic, "--yes", "--partitions", strconv.Itoa(int(r.Partitions)))
 	case "describe-configs":
 		var list []struct{ Name, Value string }
 		err = c.runJSON(ctx, &list, "config", "get", "--topic", r.Topic, "--all")

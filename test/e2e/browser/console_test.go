@@ -180,10 +180,12 @@ func manageTopics(c *cluster, b *tab) {
 	}
 	b.click(".tabs a[href$=config]", "cleanup.policy")
 	b.screenshot("config")
-	b.fill("[data-setting='retention.ms'] [name=value]", "7654321")
+	b.fill("[data-setting='retention.ms'] [name=value]", "36h")
 	b.click("[data-setting='retention.ms'] button", "can delete records")
 	b.confirm("", "The configuration was changed")
-	b.await("document.querySelector('[value=\"7654321\"]')")
+	b.shows("Keeps records for 36 hours")
+	b.click("#other-settings summary")
+	b.await("document.querySelector('[data-setting=\"segment.bytes\"] [value=\"1GiB\"]').checkVisibility()")
 	b.fill("[name=partitions]", "4")
 	b.click("[action$=grow] button", "Add partitions?")
 	b.confirm("", "Partition 3")
@@ -305,7 +307,7 @@ func inspectCluster(c *cluster, b *tab) {
 			ResourcePatternType(kadm.ACLPatternLiteral))
 	must(c.t, err)
 	for path, text := range map[string]string{
-		"/topics": "payments", "/topics/orders": "Partition 2", "/history": "All changes", "/events": hostile, "/transactions": hostile,
+		"/topics": "payments", "/topics/orders": "Partition 2", "/history?details=on": "All changes", "/events": hostile, "/transactions": hostile,
 		"/users": hostile, "/quotas": hostile, "/acls?principal=guest&type=TOPIC&name=orders": "stele acl add",
 		"/topics/orders/p/0": hostile, "/": "Controller quorum",
 	} {
@@ -313,6 +315,10 @@ func inspectCluster(c *cluster, b *tab) {
 		b.await("[...document.querySelectorAll('[data-chart]')].every(c => c.dataset.points > 0)")
 		b.screenshot("page" + strings.ReplaceAll(strings.Split(path, "?")[0], "/", "-"))
 	}
+	b.open("/history", "may matter most")
+	b.await("document.documentElement.scrollHeight <= innerHeight")
+	b.screenshot("history")
+	b.click("#details", "All changes")
 	b.click("#theme")
 	b.await("localStorage.theme == 'dark'")
 

@@ -52,7 +52,7 @@ func erasure(t *testing.T) {
 	follow := func(heading string) {
 		t.Helper()
 		for _, block := range harness.CodeBlocks(t, filepath.Join(root, "docs", "how-to", "erase.md"), heading) {
-			h.sh(strings.ReplaceAll(block.Text, "86400000", "2000"))
+			h.sh(strings.ReplaceAll(block.Text, "lag.ms=1d", "lag.ms=2s"))
 		}
 	}
 	h.sh(`stele doctor --in-sync --wait 2m

@@ -168,7 +168,7 @@ func quorumLossWithoutController(t *testing.T) {
 	h.awaitFailure(3, replaced)
 	h.sh("test -d " + onlyThere + "; stele doctor --in-sync --wait 2m")
 	r.verifyAfterRecovery("orders")
-	if out := h.sh("stele topic describe orders"); !strings.Contains(out, "123456789012") {
+	if out := h.sh("stele topic describe orders --output json"); !strings.Contains(out, "123456789012") {
 		t.Errorf("the topic has lost its settings:\n%s", out)
 	}
 }

@@ -70,7 +70,7 @@ func TestAnOutageIsSentLoggedAndRememberedAcrossACrashOfAllNodes(t *testing.T) {
 		node.Kill()
 		c.start(id + 1)
 	}
-	c.prints("stele doctor --since 1h", "broker 3 is down", "orders")
+	c.prints("stele doctor --since 1h --verbose", "broker 3 is down", "orders")
 
 	shown := c.sh("stele notify list --output json; stele config get --broker 1; stele events --output json")
 	if strings.Contains(fmt.Sprint(shown, c.nodes[0].Log(), c.nodes[1].Log(), c.nodes[2].Log()), "s3cret") {

@@ -122,7 +122,8 @@ func TestDevelopersCluster(t *testing.T) {
 		return string(out)
 	}
 	stele("", "topic", "create", "kept")
-	if described := stele("", "topic", "describe", "kept"); !strings.Contains(described, "at least 2 of 3") {
+	if described := stele("", "topic", "describe", "kept"); !strings.Contains(described, "on 3 brokers") ||
+		!strings.Contains(described, "at least 2 of them") {
 		t.Errorf("a topic by default:\n%s", described)
 	}
 	stele("one\n", "produce", "kept")

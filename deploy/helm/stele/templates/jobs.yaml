@@ -19,7 +19,7 @@ spec:
       {{- if .Values.apply }}
       containers:
         - name: apply
-          args: [apply, /etc/stele/config/cluster.yaml, --clients=]
+          args: [apply, /etc/stele/config/cluster.yaml, --clients=, --yes]
           {{- include "stele.jobContainer" . | nindent 10 }}
             {{- range $application, $secret := include "stele.applicationSecrets" . | fromJson }}
             - name: {{ include "stele.passwordVariable" $application }}
