@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -21,8 +22,8 @@ var advice = map[*kerr.Error]string{
 	kerr.NonEmptyGroup:                    "the group has members; stop its consumers first",
 	kerr.GroupIDNotFound:                  "no such group; `stele group list` shows those that exist",
 	kerr.InvalidConfig:                    "names and values are Kafka's; `stele config get --topic TOPIC --all`, or --broker ID --all, lists them",
-	kerr.MessageTooLarge:                  "the topic's max.message.bytes is lower; `stele config get --topic TOPIC max.message.bytes` shows it",
-	kerr.TopicDeletionDisabled:            "the broker runs with delete.topic.enable=false",
+	kerr.MessageTooLarge:                  "the batch is larger than the topic allows; `stele config get --topic TOPIC max.message.bytes` shows the limit",
+	kerr.TopicDeletionDisabled:            "the brokers let nobody delete topics, because they run with delete.topic.enable=false",
 	kerr.NotLeaderForPartition:            "leadership just moved; try again",
 	kerr.BrokerIDNotRegistered:            "no such broker; `stele cluster describe` lists them",
 	kerr.MismatchedEndpointType:           "that is a controller listener; set --bootstrap-server to a client listener (default 127.0.0.1:9092)",
@@ -44,33 +45,36 @@ func WrapTopicError(what, topic string, err error, message ...string) error {
 	if err == nil {
 		return nil
 	}
-	detail := ""
 	if rejected, ok := errors.AsType[*call.Error](err); ok {
 		message = append(message, rejected.Message)
 	}
+	detail := ""
 	for _, m := range message {
-		if m != "" {
-			detail = " (" + m + ")"
-		}
+		detail = cmp.Or(m, detail)
 	}
-	var protocol *kerr.Error
-	if errors.As(err, &protocol) {
-		if strings.HasPrefix(detail, " ("+protocol.Message+":") {
-			detail = "" // the broker only repeats the name of its error
-		}
-		if todo := advice[protocol]; todo != "" {
-			if topic != "" {
-				todo = strings.ReplaceAll(todo, "--topic TOPIC", "--topic "+topic)
-			}
-			return fmt.Errorf("%s: %w%s: %s", what, ErrorName{Err: protocol}, detail, todo)
-		}
-		if detail != "" {
-			// more specific than the generic description
-			return fmt.Errorf("%s: %w%s", what, ErrorName{Err: protocol}, detail)
-		}
-		return fmt.Errorf("%s: %w: %s", what, ErrorName{Err: protocol}, protocol.Description)
+	if protocol, ok := errors.AsType[*kerr.Error](err); ok {
+		// The name of the error comes last, because it serves only to search for it.
+		return fmt.Errorf("%s: %s [%w]", what, describeRejection(protocol, topic, detail), ErrorName{Err: protocol})
 	}
-	return fmt.Errorf("%s: %w%s", what, withoutGuess(err), detail)
+	if detail != "" {
+		return fmt.Errorf("%s: %w (%s)", what, withoutGuess(err), detail)
+	}
+	return fmt.Errorf("%s: %w", what, withoutGuess(err))
+}
+
+// describeRejection says why a broker has rejected a request and, if that is known, what to do. message is the broker's, or "".
+func describeRejection(protocol *kerr.Error, topic, message string) string {
+	if strings.HasPrefix(message, protocol.Message+":") {
+		message = "" // the broker only repeats the name of its error
+	}
+	todo := advice[protocol]
+	if topic != "" {
+		todo = strings.ReplaceAll(todo, "--topic TOPIC", "--topic "+topic)
+	}
+	if message != "" && todo != "" {
+		return strings.TrimSuffix(message, ".") + "; " + todo
+	}
+	return cmp.Or(message, todo, ErrorMeaning(protocol.Message), protocol.Description)
 }
 
 // ErrNoSuchGroup is wrapped by the errors of queries about an unknown group.

@@ -69,8 +69,7 @@ func ExplainStart(brokers []string) error {
 	all.Wait()
 	for i, reasons := range waitsFor {
 		if reasons != "" {
-			return fmt.Errorf("the node at %s is running, but does not serve clients yet: %s; if it waits for another node, "+
-				"start that node, or open the ports between the nodes", brokers[i],
+			return fmt.Errorf("the node at %s is running, but does not serve clients yet: %s", brokers[i],
 				strings.ReplaceAll(strings.TrimSpace(string(reasons)), "\n", "; "))
 		}
 	}

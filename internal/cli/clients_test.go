@@ -36,7 +36,7 @@ func TestRejectedWritesAndDenialsAreVisibleAsFarAsACLsAllow(t *testing.T) {
 	})
 	harness.Contains(t, s.ok("", "", "clients", "--topic", "ann"), "1 client used topic ann", "anns-app", "stele-admin")
 	harness.Contains(t, s.ok("", "", "events", "--kind", "rejected"), "secret: requests rejected", "max.message.bytes 70")
-	harness.Contains(t, doctorSays(""), "for topic secret have failed with MESSAGE_TOO_LARGE", "max.message.bytes 70",
+	harness.Contains(t, doctorSays(""), "for topic secret have failed because a batch of records is larger", "max.message.bytes 70",
 		"User:ann is denied DESCRIBE on topic secret", "--allow-principal User:ann --operation describe --topic secret")
 
 	own := s.ok(ann, "", "clients", "--output", "json")
@@ -55,12 +55,12 @@ func TestRejectedWritesAndDenialsAreVisibleAsFarAsACLsAllow(t *testing.T) {
 
 	s.ok("", "", "acl", "add", "--allow-principal", "User:ann", "--operation", "Describe", "--topic", "secret")
 	s.ok("", "", "doctor", "acknowledge", "requests-failing")
-	if out := doctorSays(""); strings.Contains(out, "is denied") || strings.Contains(out, "WARNING   Produce") ||
+	if out := doctorSays(""); strings.Contains(out, "is denied") || strings.Contains(out, "WARNING   writes of") ||
 		!strings.Contains(out, "acknowledged until") {
 		t.Errorf("want no denial once the ACL exists, and the rejected write as acknowledged, got %s", out)
 	}
 	s.ok("", "", "doctor", "acknowledge", "requests-failing", "--undo")
-	harness.Contains(t, doctorSays(""), "WARNING   Produce")
+	harness.Contains(t, doctorSays(""), "WARNING   writes of")
 	check(t, s.run("", "", "doctor", "acknowledge", "skew"), command.ExitFailed, []string{"doctor"},
 		`no finding "skew"`)
 }

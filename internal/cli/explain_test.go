@@ -84,7 +84,7 @@ func TestExplainBelowLogStart(t *testing.T) {
 	}
 	i.explained(rules.FindingBelowLogStart,
 		"5 records from 3 to 7 were deleted before they were consumed: the log starts at 8",
-		"earliest goes to 8, latest skips 2 records more")
+		"continue at 8; with latest they skip 2 records more")
 	if out := ok(t, "", "group", "explain", i.name); strings.Contains(out, "events:") ||
 		strings.Index(out, "were deleted") > strings.Index(out, "COMMITTED") {
 		t.Errorf("the diagnosis must come first, without events:\n%s", out)

@@ -71,7 +71,7 @@ func TestLargeLines(t *testing.T) {
 		t.Errorf("%d bytes came back", len(out))
 	}
 	check(t, run(t, strings.Repeat("x", 5_000_000), "produce", "t-large", "--max-line-bytes", "5000000"), 1,
-		[]string{"produce"}, "MESSAGE_TOO_LARGE", "max.message.bytes is lower")
+		[]string{"produce"}, "MESSAGE_TOO_LARGE", "larger than the topic allows")
 	check(t, run(t, line+"y", "produce", "t-large", "--max-line-bytes", "3000000"), 1, []string{"produce"},
 		"longer than 3000000 bytes")
 }
@@ -192,7 +192,7 @@ func TestRunningBrokerIsNotUnregistered(t *testing.T) {
 		"it is running", "stele cluster describe")
 	fails(t, 1, []string{"broker", "remove", "--yes", "77", "--unregister-only"},
 		"BROKER_ID_NOT_REGISTERED", "stele cluster describe")
-	fails(t, 1, []string{"quorum", "remove", "--yes", "1"}, "VOTER_NOT_FOUND (it is the only voter)")
+	fails(t, 1, []string{"quorum", "remove", "--yes", "1"}, "it is the only voter [VOTER_NOT_FOUND]")
 	if view := asJSON[brokers.Cluster](t, "cluster", "describe"); len(view.Brokers) != 1 || view.Brokers[0].Fenced {
 		t.Errorf("%+v", view.Brokers)
 	}

@@ -32,7 +32,7 @@ func TestAGroupsPageHasOneVerdictAndOneAction(t *testing.T) {
 	t.Parallel()
 	s := start(t)
 	s.commit(s.fill(30), "billing", "orders", 3)
-	page := s.expect(200, "/group?id=billing", nil, "no consumer for them")
+	page := s.expect(200, "/group?id=billing", nil, "No consumer of group billing is running")
 	top, _, _ := strings.Cut(page, "<table")
 	if strings.Count(top, "start its consumers") != 1 || strings.Contains(top, "nobody-consumes") || strings.Contains(top, "<li>") {
 		t.Errorf("want a verdict and one action before the first table, got:\n%s", top[strings.Index(top, "<main>"):])

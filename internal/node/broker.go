@@ -299,7 +299,9 @@ func (b *brokerPart) publish(image *metadata.Image, delta *metadata.Delta) error
 	isFirst := delta == nil && b.lifecycle.Image().Offset() < 0
 	if isFirst {
 		b.lifecycle.ReadClocks(image)
-		b.readiness.Explain(readyStarted, func() string { return b.dirs.LoadProgress().String() })
+		b.readiness.Explain(readyStarted, func() string {
+			return "this node is loading its records, and needs no action: " + b.dirs.LoadProgress().String()
+		})
 		err := b.replicas.Load(context.Background(), image)
 		b.readiness.Explain(readyStarted, nil)
 		if err != nil {

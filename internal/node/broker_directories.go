@@ -22,7 +22,7 @@ func (b *brokerPart) directoryOffline(dir string, cause error) {
 func (b *brokerPart) directoryFailed(dir string, cause error) {
 	b.logger.Error("log directory failed", "dir", dir, "cause", cause)
 	if len(b.dirs.Online()) == 0 || dir == b.data.MetadataDir {
-		b.readiness.NotMet(readyMetadata, "has failed")
+		b.readiness.NotMet(readyMetadata, "the log directory "+dir+" has failed, so this node stops; repair that disk, and start the node again")
 		b.fail(fmt.Errorf("log directory %s failed: %w", dir, cause))
 		return
 	}

@@ -22,7 +22,7 @@ func (b *brokerPart) isolationChanged(standing *lifecycle.Standing) {
 		return
 	}
 	entry.Reason, entry.Cause = events.BrokerIsolated, "it "+standing.Problem()
-	b.readiness.NotMet(readyCluster, standing.Problem())
+	b.readiness.NotMet(readyCluster, "this broker "+standing.Problem())
 	b.ledger.Record(b.logger, entry)
 	// A write or a JoinGroup would wait for up to minutes for brokers that no longer follow this one. A Fetch ends by itself,
 	// and its connection may still read committed records.

@@ -8,6 +8,7 @@ import (
 	mathrand "math/rand/v2"
 	"net"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -166,6 +167,28 @@ func (c *controllerPart) startBalancer() {
 	c.runUntilStop(func(ctx context.Context) { c.balancer.Run(ctx, c.host) })
 }
 
+// catchUpAdvice explains to an operator for which nodes a voter waits until it has heard from an active controller.
+func (c *controllerPart) catchUpAdvice(voters []quorum.Voter) string {
+	var others []string
+	for _, v := range voters {
+		if v.VoterID == c.id {
+			continue
+		}
+		name := fmt.Sprint("node ", v.VoterID)
+		if len(v.Endpoints) > 0 {
+			name += " at " + net.JoinHostPort(v.Endpoints[0].Host, fmt.Sprint(v.Endpoints[0].Port))
+		}
+		others = append(others, name)
+	}
+	if len(others) == 0 {
+		return "this node is starting its controller"
+	}
+	return "this node is waiting for " + strings.Join(others, " and ") + ", because it needs more than half of the " +
+		"controllers: check that those nodes run, and that no firewall blocks these ports; if most nodes have new " +
+		"addresses, every voter must start; if `stele quorum list` shows another directory for this node, empty this " +
+		"node's metadata directory and restart it"
+}
+
 // followMembership registers this controller once it votes, and keeps the readiness condition for its vote up to date.
 //
 // The registration is appended after the change that made this node a voter was committed. When the node has applied
@@ -190,11 +213,7 @@ func (c *controllerPart) followMembership(ctx context.Context) {
 			markJoined()
 			retry, accepted = nil, false
 		default:
-			c.readiness.NotMet(readyVoter, "has not caught up with an active controller: a majority of the voters "+
-				"must be running, and this node must reach them, so check the firewall and the routes; "+
-				"every voter must start after all or most of their addresses have changed; "+
-				"`stele quorum list` must show this node's directory; if it shows "+
-				"another, empty this node's metadata directory and restart it")
+			c.readiness.NotMet(readyVoter, c.catchUpAdvice(status.Voters))
 			if !accepted {
 				err = c.registerWithLeader(ctx)
 				accepted = err == nil && c.host.Committed().MetadataVersion() >= metadata.LevelControllerRecords

@@ -78,7 +78,7 @@ func (n *shared) reportDiskHealth(changed []diskwatch.Status) {
 	if len(problems) == 0 {
 		n.readiness.Met(readyDisk)
 	} else {
-		n.readiness.NotMet(readyDisk, strings.Join(problems, "; "))
+		n.readiness.NotMet(readyDisk, strings.Join(problems, "; ")+"; check that volume and the kernel's log")
 	}
 	for _, s := range changed {
 		entry := events.Entry{Reason: events.DiskResponsive, Info: events.DiskInfo{Dir: s.Path}}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/node/datadir"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
@@ -42,9 +43,7 @@ const (
 // start serves metrics, health checks and profiles, unless http.listen is empty. It runs early, so that /readyz
 // can report startup progress. collect reports the metrics of the node's components.
 func (h *httpPart) start(collect func(metrics.Sink)) error {
-	h.readiness = metrics.NewReadiness(readyStarted, readyMetadata, readyBroker)
-	h.readiness.Met(readyMetadata)
-	h.readiness.Met(readyBroker)
+	h.readiness = metrics.NewReadiness(readyStarted, datadir.StillStarting)
 	addr := h.config.String(config.HTTPListen)
 	if addr == "" {
 		return nil

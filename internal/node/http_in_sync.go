@@ -16,7 +16,8 @@ func (h *httpPart) serveInSync(w http.ResponseWriter, _ *http.Request) {
 	missing := h.readiness.Missing()
 	if len(missing) == 0 && h.broker.lifecycle != nil && !h.caughtUp.Load() {
 		if count, example := outsideISR(h.broker.lifecycle.Image(), h.id); count > 0 {
-			missing = []string{fmt.Sprintf("replicas that are not in sync yet: %d, such as %s", count, example)}
+			missing = []string{fmt.Sprintf("this broker is still catching up, so do not stop another node yet; replicas "+
+				"that are not in sync yet: %d, such as %s", count, example)}
 		} else {
 			h.caughtUp.Store(true)
 		}

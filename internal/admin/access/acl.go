@@ -71,12 +71,12 @@ func requestACLs(ctx context.Context, broker kmsg.Requestor, filters ...ACLFilte
 // aclError names the missing permission, because `stele acl explain` would fail for the same reason.
 func aclError(what string, err error, message *string, needed security.Operation) error {
 	if err == kerr.ClusterAuthorizationFailed {
-		return fmt.Errorf("%s: %w: this requires %s on the cluster, or a principal in super.users", what,
-			admin.ErrorName{Err: kerr.ClusterAuthorizationFailed}, needed)
+		return fmt.Errorf("%s: this requires %s on the cluster, or a principal in super.users [%w]", what, needed,
+			admin.ErrorName{Err: kerr.ClusterAuthorizationFailed})
 	}
 	if err == kerr.SecurityDisabled {
-		return fmt.Errorf("%s: %w: ACLs are not enforced; set authorizer.class.name=%s on all nodes", what,
-			admin.ErrorName{Err: kerr.SecurityDisabled}, config.StandardAuthorizer)
+		return fmt.Errorf("%s: ACLs are not enforced; set authorizer.class.name=%s on all nodes [%w]", what,
+			config.StandardAuthorizer, admin.ErrorName{Err: kerr.SecurityDisabled})
 	}
 	return admin.WrapError(what, err, admin.StringOrEmpty(message))
 }

@@ -89,7 +89,7 @@ func identifyController(
 	}
 	response := resp.(*extension.QuorumPeerResponse)
 	if response.ErrorCode == kerr.ClusterAuthorizationFailed.Code {
-		return metadata.VotersEntry{}, fmt.Errorf("%w: this needs CLUSTER_ACTION on the cluster",
+		return metadata.VotersEntry{}, fmt.Errorf("this needs CLUSTER_ACTION on the cluster [%w]",
 			admin.ErrorName{Err: kerr.ClusterAuthorizationFailed})
 	}
 	if response.ClusterID != clusterID {

@@ -176,8 +176,8 @@ func Undelete(ctx context.Context, client *kgo.Client, t DeletedTopic, newName s
 	if _, undeleted := currentLeaders(ctx, client, t); undeleted {
 		return nil
 	}
-	return fmt.Errorf("%s: %w: another topic has the name %s; choose a free name with --as", what,
-		admin.ErrorName{Err: kerr.TopicAlreadyExists}, t.Topic)
+	return fmt.Errorf("%s: another topic has the name %s; choose a free name with --as [%w]", what, t.Topic,
+		admin.ErrorName{Err: kerr.TopicAlreadyExists})
 }
 
 // gapEnds returns the offsets at which the partitions of t must continue, as in extension.Undelete. An application can have

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"strings"
 	"syscall"
 
@@ -103,11 +104,27 @@ func Run(ctx context.Context, newRoot Tree, args []string, in io.Reader, out, er
 		err = fmt.Errorf("%w; an administrator can see the denial with `stele events --kind denied`, and the missing "+
 			"ACL with `stele acl explain --principal User:NAME --operation OPERATION --topic TOPIC` (or --group, --cluster)", err)
 	}
-	fmt.Fprintf(errOut, "stele: %s\n", strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; "))
+	text := strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; ")
+	fmt.Fprintf(errOut, "stele: %s%s\n", text, adviceOnFile(err))
 	if IsUsage(err) {
 		return ExitUsage
 	}
 	return ExitFailed
+}
+
+// adviceOnFile returns a clause that says what to do about a file that is missing or may not be used. It returns "" for
+// other errors, and if the error already continues after the cause, as one with its own advice does.
+func adviceOnFile(err error) string {
+	onFile, ok := errors.AsType[*fs.PathError](err)
+	switch {
+	case !ok || !strings.HasSuffix(err.Error(), onFile.Error()):
+		return ""
+	case errors.Is(onFile, fs.ErrNotExist):
+		return "; check that path"
+	case errors.Is(onFile, fs.ErrPermission):
+		return "; run the command as a user who may use that path, or change its owner or permissions"
+	}
+	return ""
 }
 
 // pipeWriter records whether the reader closed the pipe, as head does. That is not a failure of the command.

@@ -45,8 +45,8 @@ func withReceiverArgument(cmd *cobra.Command) *cobra.Command {
 	cmd.ValidArgsFunction = cobra.FixedCompletions(notify.Kinds(), cobra.ShellCompDirectiveNoFileComp)
 	cmd.PreRunE = func(_ *cobra.Command, args []string) error {
 		if len(args) > 0 && !config.IsReceiver(args[0]) {
-			return command.Usagef("RECEIVER must be one of %s; a name in lower case and a dot may precede that, as in payments.slack",
-				strings.Join(notify.Kinds(), ", "))
+			return command.Usagef("%q is no kind of receiver: use one of %s; for several of one kind, put a name in lower case "+
+				"and a dot before it, as in payments.slack", args[0], strings.Join(notify.Kinds(), ", "))
 		}
 		return nil
 	}

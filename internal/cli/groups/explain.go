@@ -138,11 +138,11 @@ const (
 )
 
 func showGroupProblem(e *command.Env, p report.View, verdict string, verbose bool) {
+	heading := p.Summary
 	if strings.EqualFold(p.Summary+".", verdict) {
-		e.PrintLine("  %s:", p.Check)
-	} else {
-		e.PrintLine("  %s: %s", p.Check, p.Summary)
+		heading = "details"
 	}
+	e.PrintLine("  %s  [%s]", heading, p.Check)
 	showGroupDetails(e, "    ", p, verbose)
 }
 

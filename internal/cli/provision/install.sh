@@ -131,7 +131,7 @@ await_node() {
 		case $state in
 		*"connection refused"*) continue ;;
 		ready) echo "Node $id runs on $machine, and is ready." ;;
-		*"waiting for the other voters"*) echo "Node $id runs on $machine, and waits for the other nodes." ;;
+		*"waiting for the other nodes"*) echo "Node $id runs on $machine, and waits for the other nodes." ;;
 		*"has no vote"*) echo "Node $id runs on $machine, and waits to join the cluster." ;;
 		*) echo "Node $id runs on $machine, but is not ready yet: ${state#*not ready: }" ;;
 		esac

@@ -1,9 +1,11 @@
 package serve
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -43,7 +45,12 @@ check. To check the whole cluster, use stele doctor.`,
 			if inSync {
 				url += "/in-sync"
 			}
-			if err := admin.ProbeReadiness(cmd.Context(), url); err != nil {
+			err = admin.ProbeReadiness(cmd.Context(), url)
+			if errors.Is(err, syscall.ECONNREFUSED) {
+				return fmt.Errorf("the node is not ready: it does not seem to run (connection refused at %s); start it, or read "+
+					"its log to see why it has stopped", net.JoinHostPort(host, port))
+			}
+			if err != nil {
 				return fmt.Errorf("the node is not ready: %w", err)
 			}
 			return e.ShowLine(map[string]bool{"ready": true}, "ready")

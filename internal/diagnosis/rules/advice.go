@@ -1,6 +1,7 @@
 package rules
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,6 +14,38 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
+
+// errorCause says why requests fail with an error, as in "because the topic does not exist (UNKNOWN_TOPIC_ID)". It keeps the
+// name of the error, which is what the client's own log shows.
+func errorCause(name string) string {
+	if meaning := admin.ErrorMeaning(name); meaning != "" {
+		return fmt.Sprintf("because %s (%s)", meaning, name)
+	}
+	return "with the error " + name
+}
+
+// purposes has what an application attempts with the requests of an API, as a noun in the plural.
+var purposes = map[string]string{
+	"Produce": "writes", "Fetch": "reads", "ShareFetch": "reads", "Metadata": "topic lookups",
+	"ListOffsets": "offset lookups", "OffsetFetch": "offset lookups", "FindCoordinator": "coordinator lookups",
+	"OffsetCommit": "offset commits", "TxnOffsetCommit": "offset commits", "ShareAcknowledge": "acknowledgements",
+	"JoinGroup": "attempts to join", "SyncGroup": "attempts to join", "Heartbeat": "heartbeats",
+	"ConsumerGroupHeartbeat": "heartbeats", "ShareGroupHeartbeat": "heartbeats", "StreamsGroupHeartbeat": "heartbeats",
+	"InitProducerId": "attempts to start a producer", "AddPartitionsToTxn": "transactions", "AddOffsetsToTxn": "transactions",
+	"EndTxn": "transactions", activity.Connection: "connections",
+}
+
+// purposeOf names the requests of an API in a summary.
+func purposeOf(api string) string { return cmp.Or(purposes[api], api+" requests") }
+
+// phaseActivities has what a slow request is doing in each phase that can delay it.
+var phaseActivities = map[string]string{
+	activity.Queue.String():       "arriving or waiting for memory",
+	activity.Disk.String():        "waiting for the disk",
+	activity.Replication.String(): "waiting for replication or the controller",
+}
+
+func activityIn(phase string) string { return cmp.Or(phaseActivities[phase], "being processed") }
 
 // advice has what an error means if it is all that is known. An error is listed only if it has one usual cause.
 var advice = map[string]string{
@@ -91,7 +124,7 @@ func (s *Snapshot) adviceFor(y *Symptom) (text, fix string) {
 		return timedOut(timeout) + ": commit sooner, or raise that setting of the producer", "stele events --kind transaction"
 	case advice[y.Error] == fencedAdvice && y.TransactionalID != "" && y.Ongoing && s.HasAllRecentEvents:
 		return "no transaction of this id has timed out lately, so most likely several producers use the same " +
-			"transactional.id, and fence each other: give each its own", ""
+			"transactional.id, and lock each other out: give each its own", ""
 	case y.Error == "UNKNOWN_TOPIC_OR_PARTITION" && hasTopic:
 		return s.adviceForUnknown(y)
 	case y.Error == "COORDINATOR_NOT_AVAILABLE" && s.PartitionCounts()[coordinatorTopic(y)] == 0 && s.lacksBrokersFor(coordinatorTopic(y)):
@@ -100,6 +133,8 @@ func (s *Snapshot) adviceFor(y *Symptom) (text, fix string) {
 			"default; %s registered: start more. Lower that setting only if the cluster is meant to stay this small, "+
 			"because fewer replicas survive fewer failures", coordinatorTopic(y), setting,
 			count(len(s.Brokers), "broker", "is", "are")), ""
+	case y.Error == "LEADER_NOT_AVAILABLE" || strings.HasPrefix(y.Error, "NOT_ENOUGH_REPLICAS"):
+		return "get the brokers of that partition working again; this command shows which are missing", "stele doctor --in-sync"
 	case y.Error == "UNSTABLE_OFFSET_COMMIT":
 		return "an open transaction has committed offsets for this group, and the consumer waits for its outcome; its producer " +
 			"must commit or abort, or its transaction.timeout.ms must expire; if that producer is gone, starting one with the " +

@@ -44,12 +44,12 @@ func TestAdviceDoesNotPresumeACause(t *testing.T) {
 		outline, want, unwanted string
 	}{
 		"a full disk may stop the quorum": {
-			fullDisks, "no-controller disk-full disk-full", "free disk space on brokers 1,2 first", "start a majority",
+			fullDisks, "no-controller disk-full disk-full", "free disk space on brokers 1,2 first", "start the stopped nodes",
 		},
 		"the metadata log waits for space": {func(s *Snapshot) {
 			fullDisks(s)
 			s.Dirs[1][0].Usable, s.Dirs[2][0].Usable = 0, 0
-		}, "disk-full[no-controller] disk-full", "has no byte free", "start a majority"},
+		}, "disk-full[no-controller] disk-full", "has no byte free", "start the stopped nodes"},
 		"a node is rejected": {rejectedFrom("10.0.0.3"), "requests-failing[broker-down]", "the cluster rejects it", "hung"},
 		"another node with its id is rejected": {
 			rejectedFrom("10.0.0.9"), "requests-failing broker-down", "broker 3 is down", "the cluster rejects it",

@@ -48,8 +48,8 @@ var (
 		"stele backup list",
 	}
 	delayedByRateLimit = &backupDelay{
-		"remote.log.manager.copy.max.bytes.per.second limits the uploads",
-		"raise that limit above the rate at which producers write to one broker, or lengthen the interval",
+		"the uploads have reached their speed limit",
+		"raise remote.log.manager.copy.max.bytes.per.second above the rate at which producers write to one broker, or lengthen the interval",
 		"stele backup status",
 	}
 	delayedByFirstBackup = &backupDelay{

@@ -265,20 +265,20 @@ func failureLine(y *Symptom) string {
 
 func (s *Snapshot) requestsFailing(all []*Symptom) Finding {
 	f, worst := findingOf(RequestsFailing, all), all[0]
-	var apis []string
+	var attempts []string
 	for _, y := range all {
-		apis = distinct(apis, []string{y.API})
+		attempts = distinct(attempts, []string{purposeOf(y.API)})
 		f.Evidence = append(f.Evidence, failureLine(y))
 	}
 	verb := "fail"
 	if f.Severity != Critical {
 		verb = "have failed"
 	}
-	f.Summary = fmt.Sprintf("%s requests of %s%s %s with %s", listOf(apis), sufferers(all), resources(all), verb, worst.Error)
+	f.Summary = fmt.Sprintf("%s of %s%s %s %s", listOf(attempts), sufferers(all), resources(all), verb, errorCause(worst.Error))
 	f.Advice, f.Fix = s.adviceFor(worst)
 	sharesID := func(y *Symptom) bool { return y.TransactionalID == worst.TransactionalID && y.Host != worst.Host }
 	if f.Advice == fencedAdvice && worst.TransactionalID != "" && slices.ContainsFunc(all, sharesID) {
-		f.Advice = "producers on several hosts have the same transactional.id, and fence each other: give each its own"
+		f.Advice = "producers on several hosts have the same transactional.id, and lock each other out: give each its own"
 	}
 	return f
 }
@@ -393,10 +393,11 @@ func (s *Snapshot) checkThrottling() (found []Finding) {
 	for _, all := range humanize.GroupBy(throttled, func(y *Symptom) string { return fmt.Sprint(y.Detail, y.ofStranger) }) {
 		f := findingOf(ClientsThrottled, all)
 		f.Severity, f.subject = Warning, throttleSubject(all)
-		f.Summary = fmt.Sprintf("requests of %s are throttled most of the time: %s", sufferers(all), all[0].Detail)
+		f.Summary = fmt.Sprintf("requests of %s are throttled most of the time by the quota %s", sufferers(all), all[0].Detail)
 		f.Advice = "raise or remove the quota, or acknowledge this finding if the quota is meant to slow these clients"
 		f.Fix = "stele quota list"
 		if all[0].Cause == activity.LowDiskSpace {
+			f.Summary = fmt.Sprintf("requests of %s are throttled most of the time: %s", sufferers(all), all[0].Detail)
 			f.Advice, f.Fix = "no quota is involved: free disk space on those brokers", "stele cluster log-dirs"
 		}
 		for _, y := range all {

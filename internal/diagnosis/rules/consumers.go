@@ -29,7 +29,8 @@ func (s *Snapshot) checkTransactions() (found []Finding) {
 		}
 		found = append(found, Finding{
 			Check: HangingTransaction, Severity: Critical, Partitions: []kafka.TopicPartition{at},
-			Summary: fmt.Sprintf("a hanging transaction blocks read_committed consumers of %s at offset %d", at,
+			Summary: fmt.Sprintf("a hanging transaction, which its producer can no longer end, blocks "+
+				"read_committed consumers of %s at offset %d", at,
 				t.StartOffset),
 			Evidence: []string{fmt.Sprintf("producer %d last wrote %s ago, and no coordinator tracks its transaction",
 				t.ProducerID, humanize.Duration(saturate.Millis(t.AgeMs)))},
@@ -173,15 +174,15 @@ func expired(g *groups.GroupLag, partitions []groups.PartitionLag, history *Hist
 		}
 		lost += deleted
 		f.Partitions = append(f.Partitions, p.TopicPartition())
-		f.Evidence = append(f.Evidence, fmt.Sprintf("%s (%s) has committed %d in %s, which starts at %d", g.Group, g.State,
-			p.CommittedOffset, p.TopicPartition(), p.LogStart))
+		f.Evidence = append(f.Evidence, fmt.Sprintf("in %s, the group is at offset %d, and the oldest record left is at %d",
+			p.TopicPartition(), p.CommittedOffset, p.LogStart))
 	}
 	if lost == 0 {
 		return nil
 	}
 	f.Summary = fmt.Sprintf("group %s has lost %s of %s, deleted before it had read them", g.Group, records(lost), listOf(f.Topics()))
-	f.Advice = "start the consumers, or more records are lost: they will apply auto.offset.reset, and a share group continues " +
-		"at the log start; delete the group if it is no longer used" + explainsCause
+	f.Advice = "start the consumers, or more records are lost: they continue at the oldest record left if they have " +
+		"auto.offset.reset=earliest or are a share group; delete the group if it is no longer used" + explainsCause
 	return []Finding{f}
 }
 
@@ -200,7 +201,7 @@ func (s *Snapshot) atRisk(g *groups.GroupLag, partitions []groups.PartitionLag, 
 		used := map[string]int64{"retention.ms": recordAge(&p).Milliseconds(), "retention.bytes": sizes[at]}
 		needed[setting] = max(needed[setting], used[setting])
 		unread += p.Lag
-		line := fmt.Sprintf("%s (%s) is %s behind in %s", g.Group, g.State, records(p.Lag), at)
+		line := fmt.Sprintf("%s is %s behind in %s", g.Group, records(p.Lag), at)
 		if p.Exact {
 			line += ", the first of them " + humanize.Duration(recordAge(&p)) + " old"
 		}
@@ -210,8 +211,11 @@ func (s *Snapshot) atRisk(g *groups.GroupLag, partitions []groups.PartitionLag, 
 		return nil
 	}
 	when := "soon"
-	if left := s.setting(topic, "retention.ms") - needed["retention.ms"]; needed["retention.ms"] > 0 && left >= hourMs {
+	if left := s.setting(topic, "retention.ms") - needed["retention.ms"]; needed["retention.ms"] > 0 && left >= minuteMs {
 		when = "in " + humanize.Millis(left)
+	}
+	if g.State == "Empty" {
+		f.Evidence = slices.Insert(f.Evidence, 0, "the group has no members")
 	}
 	f.Summary = fmt.Sprintf("group %s has %s of %s unread, which retention may start to delete %s", g.Group, records(unread), topic, when)
 	f.Advice = "start or speed up the consumers, or delete the group if it is no longer used; to gain time, extend the " +
@@ -243,7 +247,8 @@ func (s *Snapshot) offsetsAtRisk(g *groups.GroupLag, partitions []groups.Partiti
 	}
 	f.Summary = fmt.Sprintf("group %s has %s of %s unread, and its committed offsets expire in %s", g.Group, records(g.Lag),
 		listOf(f.Topics()), humanize.Duration(max(0, limit-stoppedFor)))
-	f.Evidence = []string{fmt.Sprintf("it has committed nothing for %s, and offsets.retention.minutes is %d", humanize.Duration(stoppedFor), minutes)}
+	f.Evidence = []string{fmt.Sprintf("it has committed nothing for %s, and offsets are kept for %s (offsets.retention.minutes)",
+		humanize.Duration(stoppedFor), humanize.ExactDuration(limit))}
 	f.Advice = "start the consumers, or delete the group if it is no longer used; without its offsets, the group skips or repeats records"
 	return []Finding{f}
 }

@@ -301,8 +301,8 @@ func (s *Snapshot) checkRetentionPause() []Finding {
 			Check: RetentionPaused, Severity: Warning, Fix: "stele cluster resume-retention",
 			Summary: fmt.Sprintf("retention and compaction are paused for another %s, as after a restore or recovery",
 				humanize.Duration(max(left, time.Minute))),
-			Advice: "the settings may be older than the records: check retention.ms, retention.bytes and " +
-				"cleanup.policy of every topic, then resume",
+			Advice: "no old records are deleted meanwhile, because the settings may be older than the records: " +
+				"check retention.ms, retention.bytes and cleanup.policy of every topic, then resume",
 		}}
 	}
 	return nil

@@ -35,7 +35,7 @@ func (x *Explanation) remarkOnReset(p *PartitionExplanation, r Reset) {
 		advice = "give each application its own client.id"
 	}
 	x.addRemark(r.Fetch, advice,
-		"%s-%d: %s requested offset %d when the log was [%d, %d), so its auto.offset.reset decided what followed%s",
+		"%s-%d: %s requested offset %d when the log began at %d and ended before %d, so its auto.offset.reset decided what followed%s",
 		p.Topic, p.Partition, r.Fetch.Actor, r.Offset, r.LogStart, r.LogEnd, why)
 	x.Remarks[len(x.Remarks)-1].Doubtful = len(r.Rivals) > 0
 }

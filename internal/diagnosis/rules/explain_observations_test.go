@@ -190,11 +190,11 @@ func TestObservationsStateWhatExplainsAComplaint(t *testing.T) {
 		"the only consumer is rejected": {func(s *explainedScene) {
 			s.Members, s.Partitions, s.State = nil, nil, "Dead"
 			s.symptom("new", "JoinGroup", activity.Failure{Error: "INVALID_SESSION_TIMEOUT", Group: "g"})
-		}, "requests", "JoinGroup requests fail with INVALID_SESSION_TIMEOUT"},
+		}, "requests", "attempts to join fail because the consumer's session timeout"},
 		"a tool on the consumer's host fails in the same way": {func(s *explainedScene) {
 			s.symptom("app-0", "Fetch", activity.Failure{Error: "KAFKA_STORAGE_ERROR", Topic: "orders"})
 			s.Surroundings.Symptoms[0].ClientIDs = []string{"app-0", "stele"}
-		}, "requests", "KAFKA_STORAGE_ERROR|client app-0 at 10.0.0.1: Fetch"},
+		}, "requests", "KAFKA_STORAGE_ERROR|client app-0 at 10.0.0.1: reads"},
 		"a monitoring tool fails to describe the group": {func(s *explainedScene) {
 			s.symptom("exporter", "DescribeGroups", activity.Failure{Error: "NOT_COORDINATOR", Group: "g"})
 		}, "", "all is well"},
@@ -271,7 +271,7 @@ func TestAnUnknownGroupNamesClientsThatFailBeforeJoining(t *testing.T) {
 	s.symptom("app-0", "Metadata", activity.Failure{Error: "UNKNOWN_TOPIC_OR_PARTITION", Topic: "order"})
 	s.symptom("shop", "Produce", activity.Failure{Error: "MESSAGE_TOO_LARGE"})
 	got := WithEarlyFailures(admin.ErrNoSuchGroup, s.Surroundings.Symptoms).Error()
-	if !strings.Contains(got, "UNKNOWN_TOPIC_OR_PARTITION for order") || strings.Contains(got, "shop") {
+	if !strings.Contains(got, "(UNKNOWN_TOPIC_OR_PARTITION), for topic order") || strings.Contains(got, "shop") {
 		t.Errorf("got %q, want only the unknown topic", got)
 	}
 }

@@ -56,17 +56,15 @@ func (o *observer) ownClientIDs(y *activity.Symptom) []string {
 	})
 }
 
-// whatHappens describes a symptom without its client, as in "JoinGroup requests fail with INVALID_SESSION_TIMEOUT".
+// whatHappens describes a symptom without its client, as in "reads are throttled".
 func whatHappens(y *activity.Symptom) string {
 	switch {
 	case y.Error == activity.Throttled:
-		return y.API + " requests are throttled"
+		return purposeOf(y.API) + " are throttled"
 	case y.Error == activity.Slow:
-		return fmt.Sprintf("%s requests are slow in the phase %s", y.API, y.Phase)
-	case y.API == activity.Connection:
-		return "connections fail with " + y.Error
+		return fmt.Sprintf("%s are slow (%s)", purposeOf(y.API), activityIn(y.Phase))
 	}
-	return y.API + " requests fail with " + y.Error
+	return purposeOf(y.API) + " fail " + errorCause(y.Error)
 }
 
 // describeSymptoms returns a line for each symptom, but only one for the same symptom on several brokers.
@@ -75,7 +73,7 @@ func describeSymptoms(symptoms []activity.Symptom) (lines []string) {
 	for _, y := range symptoms {
 		line := events.Client(someOf(y.ClientIDs), y.Host) + ": " + whatHappens(&y)
 		if y.Topic != "" {
-			line += " for " + y.Topic
+			line += ", for topic " + y.Topic
 		}
 		if seen[line] {
 			continue
@@ -113,7 +111,7 @@ func (o *observer) observeRequests() {
 		leads:    main.Ongoing || len(o.Members) == 0,
 		keepsOut: main.Ongoing && len(o.Members) == 0,
 		Summary:  fmt.Sprintf("group %s has a consumer whose %s", o.Group, whatHappens(main)),
-		Advice:   "stele doctor looks for the cause, and stele clients shows all requests of these clients",
+		Advice:   "run `stele doctor`, which looks for the cause; `stele clients` shows all requests of these clients",
 	}
 	if main.Error == activity.Throttled && main.Cause != activity.LowDiskSpace {
 		found.Summary, found.isThrottle = found.Summary+" by a quota", main.Ongoing

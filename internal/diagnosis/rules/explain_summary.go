@@ -20,12 +20,11 @@ const maxSeparate = 3
 var headlines = map[string]string{
 	FindingTopicGone:     "has an offset for %s, which no longer exists",
 	FindingUnavailable:   "cannot read %s: no leader is available",
-	FindingTruncated:     "has committed offsets in %s that a truncation has removed",
+	FindingTruncated:     "has read records of %s that the cluster has since lost",
 	FindingRemoved:       "has lost its committed offset in %s",
-	FindingEpochUnknown:  "has committed an offset of another log in %s",
-	FindingBelowLogStart: "is below the log start in %s",
-	FindingAboveLogEnd:   "is beyond the log end in %s",
-	FindingAtRisk:        "may soon lose unconsumed records of %s to retention",
+	FindingEpochUnknown:  "has a position in %s that belongs to an earlier topic or another cluster",
+	FindingBelowLogStart: "has missed records of %s, which were deleted before it committed them",
+	FindingAboveLogEnd:   "has a position in %s that lies beyond the last record",
 	FindingHistory:       "has consumed records in %s that were replaced",
 	FindingUnassigned:    "has records waiting in %s, and no consumer for them",
 	FindingTransaction:   "has reached an open transaction in %s",
@@ -33,6 +32,19 @@ var headlines = map[string]string{
 	FindingHot:           "lags in %s, where far more records are written than in the other partitions",
 	FindingNoCommit:      "has not committed an offset in %s yet",
 	FindingAheadOfMirror: "waits in %s for records that the mirror has not copied yet",
+}
+
+// countedAs has the words that follow the number of partitions with each finding, as in "6 without a consumer".
+var countedAs = map[string]string{
+	FindingTopicGone: "deleted", FindingUnavailable: "unavailable", FindingTruncated: "with lost records",
+	FindingRemoved: "with a removed position", FindingEpochUnknown: "with a position from another log",
+	FindingBelowLogStart: "with records deleted unread", FindingAboveLogEnd: "with a position beyond the end",
+	FindingStuck: "stuck", FindingNoNewCommit: "without a new commit", FindingAtRisk: "about to lose unread records",
+	FindingHistory: "with replaced records", FindingUnassigned: "without a consumer",
+	FindingTransaction: "waiting for a transaction", FindingRedelivered: "with repeated deliveries",
+	FindingHot: "with far more writes than the others", FindingFallingBehind: "falling behind",
+	FindingNoCommit: "without a commit", FindingAheadOfMirror: "waiting for the mirror", FindingBehind: "behind",
+	FindingUnchecked: "caught up as far as can be checked", FindingFine: "fine",
 }
 
 // Healthy reports whether a finding needs no attention.
@@ -72,7 +84,7 @@ func (x *Explanation) summarize() {
 	x.Notes = []Finding{}
 	for _, finding := range findingsBySeverity {
 		if partitions := byFinding[finding]; len(partitions) > 0 {
-			present, counts = append(present, finding), append(counts, fmt.Sprintf("%d %s", len(partitions), finding))
+			present, counts = append(present, finding), append(counts, fmt.Sprintf("%d %s", len(partitions), countedAs[finding]))
 			x.addNotes(finding, partitions)
 		}
 	}
@@ -88,7 +100,7 @@ func (x *Explanation) summarize() {
 	case x.ManualAssignment:
 		x.Summary += "; its consumers use assign(): they commit regularly, and are not members"
 	default:
-		x.Summary += "; it has no member, and its offsets expire offsets.retention.minutes after the last one left"
+		x.Summary += "; it has no member, and its position can expire if no consumer returns (by default after 7 days)"
 	}
 }
 
@@ -136,7 +148,7 @@ func (x *Explanation) addNotes(finding string, partitions []*PartitionExplanatio
 		if finding == FindingBehind && n.Advice == "" {
 			return // Summary counts them, and some lag is normal
 		}
-		n.Summary = fmt.Sprintf("%s (%s), for example %s", whereExplained(partitions), finding, n.Summary)
+		n.Summary = fmt.Sprintf("%s, for example %s", whereExplained(partitions), n.Summary)
 		x.Notes = append(x.Notes, n)
 	}
 }
@@ -153,8 +165,8 @@ func (x *Explanation) noteMissingEpochs() {
 		return
 	}
 	n := noteOn(FindingUnchecked, bare[0], bare...)
-	n.Summary = whereExplained(bare) + ": the commit has no epoch (an older client, or a bare offset), so its consumer would not " +
-		"be told of a truncation"
+	n.Summary = whereExplained(bare) + ": the commit has no epoch, as with older clients; that is harmless, except that " +
+		"its consumer would not be told if the cluster lost records that it has read"
 	n.Advice = ""
 	x.Notes = append(x.Notes, n)
 }
@@ -189,16 +201,21 @@ func (x *Explanation) verdict(worst string, partitions []*PartitionExplanation) 
 			group, humanize.Plural(len(x.Members), "member"))
 	case worst == FindingUnavailable && slices.ContainsFunc(partitions, func(p *PartitionExplanation) bool { return p.Leader >= 0 }):
 		return fmt.Sprintf("%s may be unable to read %s: no leader has reported the offsets", group, whereExplained(partitions))
+	case worst == FindingAtRisk:
+		soonest := slices.MinFunc(partitions, func(a, b *PartitionExplanation) int {
+			return cmp.Compare(*a.UntilRetention, *b.UntilRetention)
+		})
+		return fmt.Sprintf("%s has %s unread in %s, which retention may start to delete in %s", group,
+			records(totalLag(partitions)), whereExplained(partitions), humanize.Duration(soonest.UntilRetention.OrZero()))
+	case worst == FindingUnassigned && x.isKnownToBeStopped(partitions):
+		return fmt.Sprintf("no consumer of %s is running, and %s waiting in %s", group,
+			count(int(totalLag(partitions)), "record", "is", "are"), whereExplained(partitions))
 	case headlines[worst] != "":
 		return group + " " + fmt.Sprintf(headlines[worst], whereExplained(partitions))
 	}
 	state := " is caught up"
 	if worst == FindingBehind {
-		lag := int64(0)
-		for _, p := range partitions {
-			lag += p.Lag
-		}
-		state = " is running, " + humanize.Plural(int(lag), "record") + " behind"
+		state = " is running, " + records(totalLag(partitions)) + " behind"
 	}
 	switch {
 	case len(x.Problems) > 0 || slices.ContainsFunc(x.Remarks, func(r Finding) bool { return !r.Doubtful }):
@@ -207,6 +224,19 @@ func (x *Explanation) verdict(worst string, partitions []*PartitionExplanation) 
 		return group + state
 	}
 	return group + state + ": all is well"
+}
+
+// isKnownToBeStopped reports whether the group has no consumer at all. Consumers that use assign() are not members, and
+// only a coordinator that reports the time of commits shows whether there are any.
+func (x *Explanation) isKnownToBeStopped(unassigned []*PartitionExplanation) bool {
+	return len(x.Members) == 0 && !x.ManualAssignment && unassigned[0].CommittedSince != nil
+}
+
+func totalLag(partitions []*PartitionExplanation) (lag int64) {
+	for _, p := range partitions {
+		lag += p.Lag
+	}
+	return lag
 }
 
 // sentence adds a capital and a full stop to a text that starts with a word of ours.

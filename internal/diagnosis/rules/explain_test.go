@@ -11,6 +11,15 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
+func TestEveryFindingOfAPartitionIsCountedInWords(t *testing.T) {
+	t.Parallel()
+	for _, finding := range findingsBySeverity {
+		if words := countedAs[finding]; words == "" || strings.Contains(words, "-") {
+			t.Errorf("%s is counted as %q, want plain words", finding, words)
+		}
+	}
+}
+
 // Each partition state yields its finding and text. The group verdict counts the findings by severity.
 func TestExplainVerdicts(t *testing.T) {
 	t.Parallel()
@@ -112,7 +121,7 @@ func TestExplainVerdicts(t *testing.T) {
 		measure(&x.Partitions[i], now)
 	}
 	x.diagnose()
-	if x.Summary != "of 3 partitions: 1 topic-gone, 1 behind, 1 fine" || !strings.Contains(x.Verdict, "no longer exists") {
+	if x.Summary != "of 3 partitions: 1 deleted, 1 behind, 1 fine" || !strings.Contains(x.Verdict, "no longer exists") {
 		t.Errorf("want the most severe finding as the verdict, and all counted; got %q and %q", x.Verdict, x.Summary)
 	}
 	if !slices.IsSorted([]int{

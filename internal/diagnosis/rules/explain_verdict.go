@@ -172,7 +172,7 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 	case p.Leader >= 0 && (p.HighWatermark < 0 || p.LogStart < 0):
 		cause := "its leader has not reported its offsets: it may be unreachable from here, or newly elected"
 		if p.LogStart >= 0 {
-			cause = "its leader has not reported the high watermark, as after an election while too few replicas are in sync"
+			cause = "its leader has not reported how far it can be read, as after an election while too few replicas are in sync"
 		}
 		if p.Error != "" {
 			cause += " (" + p.Error + ")"
@@ -219,11 +219,11 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 		p.setFinding(FindingEpochUnknown,
 			fmt.Sprintf("epoch %d was committed, and the partition is only at %d: the topic was recreated, or the commit comes from another cluster",
 				p.CommittedEpoch, p.LeaderEpoch),
-			"consumers reset by auto.offset.reset; choose the offset with "+p.resetTo(anyOffset))
+			"its consumers will jump as their auto.offset.reset says; choose the offset with "+p.resetTo(anyOffset))
 	case p.CommittedOffset < p.LogStart:
 		p.setFinding(FindingBelowLogStart,
 			fmt.Sprintf("%s: the log starts at %d", p.deletedText(p.CommittedOffset, p.LogStart), p.LogStart),
-			fmt.Sprintf("consumers reset by auto.offset.reset: earliest goes to %d, latest skips %s more",
+			fmt.Sprintf("with auto.offset.reset=earliest its consumers continue at %d; with latest they skip %s more",
 				p.LogStart, humanize.Plural(int(outsideGaps(p.events, p.LogStart, p.HighWatermark)), "record")))
 		p.Verdict += p.deletionCause(p.CommittedOffset)
 		if p.MemberID != "" {
@@ -233,13 +233,13 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 		p.setFinding(FindingAboveLogEnd,
 			fmt.Sprintf("the commit is %s beyond the end of the log at %d, and the leader cannot resolve its epoch %d",
 				humanize.Plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark, p.CommittedEpoch),
-			"consumers reset by auto.offset.reset; choose the offset with "+p.resetTo(anyOffset))
+			"its consumers will jump as their auto.offset.reset says; choose the offset with "+p.resetTo(anyOffset))
 		p.Verdict += p.truncationCause(p.CommittedOffset)
 	case p.CommittedOffset > p.HighWatermark && p.CommittedEpoch < 0:
 		p.setFinding(FindingAboveLogEnd,
 			fmt.Sprintf("the commit is %s beyond the end of the log at %d, and has no epoch: the log was truncated or recreated, or the offset was set wrongly or belongs to another log",
 				humanize.Plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark),
-			"consumers reset by auto.offset.reset; commit with epochs, and choose the offset with "+p.resetTo(anyOffset))
+			"its consumers will jump as their auto.offset.reset says; commit with epochs, and choose the offset with "+p.resetTo(anyOffset))
 		p.Verdict += p.truncationCause(p.CommittedOffset)
 	case p.CommittedEpoch >= 0 && p.ResolvedEpoch >= 0 && p.ResolvedEpoch < p.CommittedEpoch:
 		p.setFinding(FindingHistory,
@@ -275,11 +275,12 @@ func (p *PartitionExplanation) diagnoseProgress(members bool) {
 		p.setFinding(FindingAtRisk, fmt.Sprintf("%s; retention may delete from %d on in %s", behind, p.CommittedOffset,
 			humanize.Duration(time.Duration(*p.UntilRetention))),
 			fmt.Sprintf(
-				"stele topic alter %s --config retention.ms=... (now %s and %s), or consume faster", p.Topic,
+				"start or speed up the consumers, or keep records longer with stele topic alter %s --config retention.ms=... "+
+					"(now %s and %s)", p.Topic,
 				config.ReadableSetting("retention.ms", p.Retention.Ms), config.ReadableSetting("retention.bytes", p.Retention.Bytes)))
 	case p.Lag > 0 && p.StableLag == 0, p.trouble == GroupBlocked: // the latter can be at a marker before it
 		p.setFinding(FindingTransaction,
-			fmt.Sprintf("%s; read_committed consumers cannot pass the last stable offset %d", behind,
+			fmt.Sprintf("%s; read_committed consumers cannot read beyond offset %d", behind,
 				p.LastStableOffset),
 			fmt.Sprintf("stele topic producers %s --partition %d --open shows whose transaction is open", p.Topic,
 				p.Partition))
@@ -295,7 +296,7 @@ func (p *PartitionExplanation) diagnoseProgress(members bool) {
 		p.setFinding(FindingUnassigned, behind+"; no member has this partition",
 			"do the members subscribe to "+p.Topic+"? stele group describe shows their assignments")
 	case p.Lag > 0 && !hasConsumer:
-		p.setFinding(FindingUnassigned, behind+"; no member consumes", "start its consumers")
+		p.setFinding(FindingUnassigned, behind+"; no consumer reads them", "start its consumers")
 	case p.Lag >= hotLag && p.RecentElsewhere >= 0 && p.Recent >= max(hotLag, hotFactor*p.RecentElsewhere):
 		p.setFinding(FindingHot,
 			fmt.Sprintf("%s; it got %d records in the last %s, the topic's other partitions %d on average", behind,

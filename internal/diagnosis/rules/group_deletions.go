@@ -59,6 +59,15 @@ func deletionAdvice(cause, topic string) string {
 	return fmt.Sprintf("raise %s of %s above what the longest downtime or lag of its consumers needs", cause, topic)
 }
 
+// nameCause says in words what has deleted records.
+func nameCause(cause string) string {
+	return map[string]string{
+		byUnknown: "something", events.ByDeleteRecords: "a client's DeleteRecords request",
+		events.ByRetentionTime: "the topic's time limit (retention.ms)", events.ByRetentionSize: "the topic's size limit (retention.bytes)",
+		events.ByRemoteRetention: "retention",
+	}[cause]
+}
+
 // losses sums up deleted records by their cause.
 type losses map[string]*loss
 
@@ -95,7 +104,7 @@ func (l losses) describe() (lines []string, mainCause, advice string) {
 				sum.when))
 		default:
 			// Only the deletion of each partition's first record is looked up. Retention may have taken several passes.
-			lines = append(lines, fmt.Sprintf("%s deleted %s, starting at %s", cause, records(sum.records),
+			lines = append(lines, fmt.Sprintf("%s deleted %s, starting at %s", nameCause(cause), records(sum.records),
 				humanize.Time(&sum.when.first)))
 		}
 	}

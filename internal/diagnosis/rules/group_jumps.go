@@ -1,7 +1,6 @@
 package rules
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-const failInsteadAdvice = "auto.offset.reset=none makes a consumer fail instead"
+const failInsteadAdvice = "auto.offset.reset=none makes a consumer fail instead of jumping"
 
 // A jump sums up the resets of a group in one direction.
 type jump struct {
@@ -44,7 +43,7 @@ func (j *jump) add(r Reset) {
 // problem returns a problem with the evidence of who reset, when and where. deed says what the group did.
 func (j *jump) problem(kind string, g *Group, deed string) Finding {
 	r := j.example
-	example := fmt.Sprintf("in %s it requested offset %d when the log was [%d, %d)", r.TopicPartition, r.Offset,
+	example := fmt.Sprintf("in %s it requested offset %d when the log began at %d and ended before %d", r.TopicPartition, r.Offset,
 		r.LogStart, r.LogEnd)
 	if r.ResumedAt >= 0 {
 		example += fmt.Sprintf(", and continued at %d", r.ResumedAt)
@@ -55,7 +54,7 @@ func (j *jump) problem(kind string, g *Group, deed string) Finding {
 	problem := Finding{
 		Check: kind, Time: j.when.last, Partitions: j.partitions,
 		Summary:  fmt.Sprintf("group %s %s in %s %s", g.Name, deed, namePartitions(j.partitions), j.when),
-		Evidence: []string{someOf(j.clients) + " was out of range, and applied auto.offset.reset", example},
+		Evidence: []string{someOf(j.clients) + " asked for an offset that the log did not have, and jumped as its auto.offset.reset says", example},
 	}
 	if !j.certain {
 		problem.Rivals = slices.Compact(slices.Sorted(slices.Values(j.rivals)))
@@ -105,7 +104,7 @@ func (h *History) skipped(g *Group, resets []Reset) []Finding {
 	}
 	problem := j.problem(RecordsSkipped, g, "skipped "+h.count(&j, deleted+passed))
 	lines, cause, advice := causes.describe()
-	problem.Summary += ", because " + cmp.Or(cause, "something") + " had removed its next records"
+	problem.Summary += ", because " + nameCause(cause) + " had removed its next records"
 	if passed > 0 {
 		lines = append(lines, fmt.Sprintf("the reset also passed over %s that had not been deleted, as "+
 			"auto.offset.reset=latest does", records(passed)))
@@ -167,7 +166,7 @@ func (h *History) expired(g *Group, skipped []Finding) []Finding {
 	if total == 0 {
 		return nil
 	}
-	problem.Summary = fmt.Sprintf("group %s had not committed %s in %s when they were deleted", g.Name, records(total),
+	problem.Summary = fmt.Sprintf("group %s had not committed %s in %s when they were deleted, so it may have missed them", g.Name, records(total),
 		namePartitions(problem.Partitions))
 	problem.Evidence, _, problem.Advice = causes.describe()
 	return []Finding{problem}
@@ -276,7 +275,7 @@ func (h *History) restartedAfterExpiry(g *Group) []Finding {
 		return nil
 	}
 	problem.Time = restarted.last
-	problem.Summary = fmt.Sprintf("group %s applied auto.offset.reset in %s %s, because its offsets had expired", g.Name,
+	problem.Summary = fmt.Sprintf("group %s lost its position in %s %s, because its offsets had expired", g.Name,
 		namePartitions(problem.Partitions), restarted)
 	effect := "which way it moved is unknown: with earliest it has read " + records(alreadyRead) +
 		" again, and with latest it has skipped all that was written while it was away"

@@ -185,7 +185,7 @@ func (h *History) beingReplaced(g *Group, joins []*events.Event) Finding {
 		Check: GroupRebalancing, Time: final.Time, Fix: eventsCommand(g), culprits: clients,
 		Summary: fmt.Sprintf("group %s has had its static member %s replaced %d times in %s, by %s", g.Name,
 			instanceOf(final), len(joins), humanize.Duration(h.now.Sub(joins[0].Time)), someOf(clients)),
-		Evidence: []string{"each join with the same group.instance.id fences the process before it"},
+		Evidence: []string{"each process that joins with the same group.instance.id locks out the one before it"},
 		Advice: "give each process its own group.instance.id; if only one has this ID, read its log to see why it " +
 			"keeps restarting",
 	}
@@ -288,7 +288,7 @@ func (h *History) timingOut(g *Group, chain []membership) Finding {
 		verbs, advice = "exceeding max.poll.interval.ms", slowPollAdvice
 	default:
 		limit := events.Decode[events.LeaveInfo](chain[len(chain)-1].left).MaxPollIntervalMs
-		verbs = fmt.Sprintf("leaving, likely for exceeding its max.poll.interval.ms of %d", limit)
+		verbs = fmt.Sprintf("leaving, likely for exceeding its max.poll.interval.ms of %s", humanize.Millis(int64(limit)))
 		advice = "its log will confirm whether " + slowPollAdvice
 	}
 	problem := h.chainProblem(g, chain, verbs)

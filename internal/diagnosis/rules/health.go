@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -18,8 +19,9 @@ func (s *Snapshot) checkDemotions() (found []Finding) {
 		id := b.Broker.Broker
 		f := Finding{
 			Check: BrokerDemoted, Severity: Warning, Nodes: []int32{id}, Fix: "stele events --kind broker --since 1h",
-			Summary:  fmt.Sprintf("broker %d is demoted, because %s", id, b.Demotion.Cause.Description()),
-			Evidence: []string{fmt.Sprint("it leads again once it has been healthy for ", b.Demotion.HealthyPeriod())},
+			Summary: fmt.Sprintf("broker %d is demoted, because %s; other brokers serve its clients where they can", id,
+				b.Demotion.Cause.Description()),
+			Evidence: []string{"it leads again once it has been healthy for " + humanize.Duration(b.Demotion.HealthyPeriod())},
 		}
 		switch b.Demotion.Cause {
 		case extension.CauseDiskStalled:

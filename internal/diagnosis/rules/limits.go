@@ -55,13 +55,13 @@ func connectionsHelp(effect, raise string) limitHelp {
 
 func metadataHelp(what, free string) limitHelp {
 	return limitHelp{
-		effect: "the largest user's " + what + " are rejected with POLICY_VIOLATION",
+		effect: "the largest user's " + what + " are rejected (POLICY_VIOLATION)",
 		errors: []string{"POLICY_VIOLATION"}, free: free, shared: true,
 	}
 }
 
 var groupSizeHelp = limitHelp{
-	effect: "further members are rejected with GROUP_MAX_SIZE_REACHED", errors: []string{"GROUP_MAX_SIZE_REACHED"},
+	effect: "further members are rejected (GROUP_MAX_SIZE_REACHED)", errors: []string{"GROUP_MAX_SIZE_REACHED"},
 	free: "stop the consumers that the group does not need",
 }
 
@@ -109,7 +109,7 @@ var limitHelps = map[string]limitHelp{
 	},
 	"group.streams.max.size": groupSizeHelp,
 	"transaction.coordinator.max.bytes": {
-		effect: "the largest user's new transactional ids are rejected with POLICY_VIOLATION",
+		effect: "the largest user's new transactional ids are rejected (POLICY_VIOLATION)",
 		errors: []string{"POLICY_VIOLATION"},
 		free: "lower transactional.id.expiration.ms, or make the application take fewer ids (`stele txn list` shows " +
 			"them), in Apache Flink with a longer checkpoint interval" + orPurge,

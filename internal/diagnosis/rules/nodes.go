@@ -82,8 +82,9 @@ func (s *Snapshot) checkController() []Finding {
 	}
 	f := Finding{
 		Check: NoController, Severity: Critical,
-		Summary: "no active controller responds: leaders cannot be elected, and partition states may be out of date",
-		Fix:     "stele quorum status",
+		Summary: "no active controller responds, so the cluster can neither replace a failed broker nor accept a change, " +
+			"and this report may be out of date",
+		Fix: "stele quorum status",
 	}
 	for _, b := range s.Brokers {
 		if b.Failure != nil {
@@ -147,7 +148,8 @@ func (s *Snapshot) adviseOnController(f *Finding) {
 	}
 	switch {
 	case len(f.Nodes) > 0:
-		f.Advice = "start a majority of the voters, and check the network between the nodes" + ifLost
+		f.Advice = "start the stopped nodes, because more than half of the controllers must run, and check the network " +
+			"between the nodes" + ifLost
 	case 2*len(waiting) > len(s.Brokers): // the voters are unknown now, and a minority would not stop the quorum
 		f.waitsForSpace = waiting
 		f.Evidence = append(f.Evidence,
@@ -229,9 +231,9 @@ func (s *Snapshot) checkBrokers() (found []Finding) {
 		case s.isExcused(id) && s.failed(id) && s.impact(id) != Critical:
 			continue // a note says so
 		case b.Fenced && b.Failure == nil, b.Failure == nil && isolated(b.Status) && s.Quorum != nil:
-			f.Check, f.Summary = BrokerIsolated, fmt.Sprintf("broker %d is running, but is fenced", id)
+			f.Check, f.Summary = BrokerIsolated, fmt.Sprintf("broker %d is running, but the cluster has stopped using it", id)
 			if !b.Fenced {
-				f.Summary = fmt.Sprintf("broker %d is running, but has stale metadata", id)
+				f.Summary = fmt.Sprintf("broker %d is running, but has lost contact with the controller", id)
 			}
 			if isolated(b.Status) {
 				f.Evidence = []string{"no contact with the controller for " + humanize.Millis(b.Status.MetadataLagMs)}
@@ -268,7 +270,7 @@ func (s *Snapshot) checkBrokers() (found []Finding) {
 			}
 		case b.Fenced && s.rejection(id) != "":
 			f.Check, f.isRejected = BrokerDown, true
-			f.Summary = fmt.Sprintf("broker %d is running, but the cluster rejects it with %s", id, s.rejection(id))
+			f.Summary = fmt.Sprintf("broker %d is running, but the cluster rejects it %s", id, errorCause(s.rejection(id)))
 			f.Advice = advice[s.rejection(id)]
 		case b.Fenced || (b.FailedWith(admin.ConnectionRefused) && (s.Quorum != nil || s.QuorumFailure != nil)):
 			f.Check, f.Summary = BrokerDown, fmt.Sprintf("broker %d is down", id)
@@ -294,7 +296,7 @@ func (s *Snapshot) checkBrokers() (found []Finding) {
 				"rejected the connection, or whether its listener expects TLS or SASL"
 		}
 		if b.Fenced {
-			f.Evidence = append(f.Evidence, "the controller has fenced it")
+			f.Evidence = append(f.Evidence, "the cluster does not use it at present (it is fenced)")
 			f.Severity = s.impact(id)
 		}
 		if s.Quorum != nil && slices.Contains(s.votersDown(), id) {
@@ -328,7 +330,7 @@ func (s *Snapshot) isVoter(id int32) bool {
 
 func (s *Snapshot) quorumMargin() string {
 	voters := len(s.Quorum.CurrentVoters)
-	return fmt.Sprintf("%d of %d voters follow the active controller, and %d are needed", voters-len(s.votersDown()),
+	return fmt.Sprintf("%d of %d voting controllers work, and the cluster needs %d", voters-len(s.votersDown()),
 		voters, voters/2+1)
 }
 
@@ -348,7 +350,7 @@ func (s *Snapshot) checkVoters() (found []Finding) {
 		}
 		f := Finding{
 			Check: NoVote, Severity: Warning, Nodes: []int32{id}, Evidence: []string{s.quorumMargin()},
-			Summary: fmt.Sprintf("the controller of node %d is running, but has no vote", id),
+			Summary: fmt.Sprintf("the controller of node %d is running, but has no vote, so it cannot stand in for a failed one", id),
 			Advice:  "add it to the voters", Fix: "stele quorum add " + humanize.ShellQuote(b.Status.WithoutVote),
 		}
 		if s.isVoter(id) {
@@ -363,7 +365,7 @@ func (s *Snapshot) checkVoters() (found []Finding) {
 		}
 		found = append(found, Finding{
 			Check: VoterDown, Severity: Warning, Nodes: []int32{id}, Evidence: []string{s.quorumMargin()},
-			Summary: fmt.Sprintf("voter %d is down or behind", id),
+			Summary: fmt.Sprintf("the controller of node %d is down or behind", id),
 			Advice: fmt.Sprintf("start it; if it is running, its /readyz says why it does not vote; if it will not "+
 				"return, run `stele quorum remove %d`", id),
 		})
@@ -387,7 +389,8 @@ func (s *Snapshot) checkCertificates() (found []Finding) {
 					Summary: fmt.Sprintf("the certificate %s expires in %s", c.Subject,
 						humanize.Duration(c.NotAfter.Sub(s.Now))),
 					Evidence: []string{"it is valid until " + humanize.Time(&c.NotAfter)},
-					Advice:   "replace the file on each of these nodes; it is reloaded within seconds, without a restart",
+					Advice: "get a new certificate, with `stele init renew` if `stele init` made this one, and replace the file on " +
+						"each of these nodes; it is reloaded within seconds, without a restart",
 				}
 				if c.NotAfter.Before(s.Now) {
 					f.Severity = Critical

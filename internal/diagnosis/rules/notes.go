@@ -181,6 +181,8 @@ func (s *Snapshot) describeChange(e *events.Event) string {
 			"unclean, none of them had been acknowledged with acks=all", e.Node)
 	case e.Kind == events.Truncation:
 		return fmt.Sprintf("%s on broker %d", e.Message, e.Node)
+	case e.Reason == events.BrokerFenced:
+		return fmt.Sprintf("the cluster stopped using broker %s%s", e.Details["broker"], prefixed(": ", e.Cause))
 	case e.Kind == events.BrokerChange:
 		return fmt.Sprintf("%s (broker %s)%s", e.Message, e.Details["broker"], prefixed(": ", e.Cause))
 	case e.Kind == events.ConfigChange:
@@ -289,7 +291,8 @@ func (s *Snapshot) checkUncleanElections() []Finding {
 	if f.Severity == Critical {
 		verb = "has lost"
 	}
-	f.Summary = fmt.Sprintf("an unclean leader election %s records in %s", verb, humanize.Plural(len(f.Partitions), "partition"))
+	f.Summary = fmt.Sprintf("an unclean leader election %s records in %s: a broker with an outdated copy took over", verb,
+		humanize.Plural(len(f.Partitions), "partition"))
 	s.adviseOnState(&f)
 	return []Finding{f}
 }

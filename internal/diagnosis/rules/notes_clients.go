@@ -50,7 +50,8 @@ func readersOfAbortedRecords(flows []activity.Flow) (notes []string) {
 		for _, c := range flow.Clients {
 			if c.Recent.UncommittedBytes > 0 && isTransactional[flow.Topic] && !isMirrorLink(c.Client) {
 				notes = append(notes, fmt.Sprintf("%s reads %s with isolation.level=read_uncommitted, although it is written in "+
-					"transactions: it also gets the records of any that are aborted", clientName(c.Client), flow.Topic))
+					"transactions: it also gets the records of any that are aborted; to avoid that, set "+
+					"isolation.level=read_committed", clientName(c.Client), flow.Topic))
 			}
 		}
 	}

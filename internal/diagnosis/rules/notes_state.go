@@ -45,7 +45,7 @@ func (s *Snapshot) leaderNotes() []string {
 	for _, b := range s.Brokers {
 		counts = append(counts, fmt.Sprintf("broker %d leads %d", b.Broker.Broker, leaders[b.Broker.Broker]))
 	}
-	remedy := "the controller moves them back within leader.imbalance.check.interval.seconds, and `stele partition elect --all` at once"
+	remedy := "the cluster moves them back by itself, by default within 5 minutes, and `stele partition elect --all` at once"
 	if s.brokersWhere("auto.leader.rebalance.enable", isFalse) != nil {
 		remedy = "auto.leader.rebalance.enable is false, so only `stele partition elect --all` moves them back"
 	}
@@ -138,8 +138,8 @@ var riskyTopicSettings = []riskySetting{
 	{"flush.messages", below(100), "writes wait for the disk"},
 	{"segment.ms", below(minuteMs), "each partition gets very many files"},
 	{"segment.bytes", below(10 << 20), "each partition gets many files"},
-	{"retention.ms", below(10 * minuteMs), "a consumer that stops for that many milliseconds loses records"},
-	{"retention.bytes", below(100 << 20), "each partition keeps only about that many bytes, however new they are"},
+	{"retention.ms", below(10 * minuteMs), "a consumer that stops for that long loses records"},
+	{"retention.bytes", below(100 << 20), "each partition keeps only about that much, however new the records are"},
 	{"delete.retention.ms", below(10 * minuteMs), "a consumer that is behind misses deletions of keys"},
 	{"min.compaction.lag.ms", above(24 * hourMs), "newer records are not compacted"},
 	{"unclean.leader.election.enable", isTrue, "a failure can lose acknowledged records"},
@@ -153,8 +153,8 @@ var riskyTopicSettings = []riskySetting{
 var riskyBrokerSettings = []riskySetting{
 	{"connections.max.idle.ms", below(minuteMs), "clients that pause for that long are disconnected"},
 	{"connections.max.reauth.ms", func(value string) bool { return value != "0" && below(minuteMs)(value) }, "clients must log in that often"},
-	{"replica.lag.time.max.ms", below(5000), "a short delay removes a follower from the ISR"},
-	{"broker.session.timeout.ms", below(3000), "a short pause fences a broker"},
+	{"replica.lag.time.max.ms", below(5000), "after a short delay, a copy no longer counts as up to date"},
+	{"broker.session.timeout.ms", below(3000), "after a short pause of a broker, the cluster stops using it"},
 	{"offsets.retention.minutes", below(24 * 60), "a group that stops for that long loses its offsets"},
 	{"group.initial.rebalance.delay.ms", above(10_000), "a group that was empty waits that long for its first records"},
 	{"log.retention.check.interval.ms", above(hourMs), "expired records stay on disk for that long"},
@@ -188,12 +188,14 @@ func (s *Snapshot) settingNotes() (notes []string) {
 			}
 		}
 		for _, value := range slices.Sorted(maps.Keys(byValue)) {
-			notes = append(notes, fmt.Sprintf("%s is %s for %s: %s", risky.name, value, topicList(byValue[value]), risky.effect))
+			notes = append(notes, fmt.Sprintf("%s is %s for %s: %s", risky.name, config.ReadableValue(risky.name, value),
+				topicList(byValue[value]), risky.effect))
 		}
 	}
 	for _, risky := range riskyBrokerSettings {
 		if brokers := s.brokersWhere(risky.name, risky.applies); brokers != nil {
-			notes = append(notes, fmt.Sprintf("%s is %s on %s: %s", risky.name, s.brokerSetting(brokers[0], risky.name),
+			notes = append(notes, fmt.Sprintf("%s is %s on %s: %s", risky.name,
+				config.ReadableValue(risky.name, s.brokerSetting(brokers[0], risky.name)),
 				admin.NameBrokers(brokers), risky.effect))
 		}
 	}
@@ -216,8 +218,8 @@ func (s *Snapshot) longSegments() []string {
 	if topics == nil {
 		return nil
 	}
-	return []string{fmt.Sprintf("segment.ms is more than ten times retention.ms for %s: expired records stay while their segment "+
-		"is still being written, which ends only at segment.ms or segment.bytes", topicList(topics))}
+	return []string{fmt.Sprintf("expired records of %s may stay far longer than intended, because a file is deleted only when it is "+
+		"closed, and segment.ms is more than ten times retention.ms; lower segment.ms if that matters", topicList(topics))}
 }
 
 // brokerSetting returns a broker's explicit value of a setting, or "".

@@ -43,13 +43,13 @@ func CheckOverview(view brokers.Cluster) (found []Finding) {
 		}
 	}
 	if len(fenced) > 0 {
-		add(BrokerDown, Warning, admin.NameBrokers(fenced)+humanize.Agree(len(fenced), " is", " are")+" fenced", fenced...)
+		add(BrokerDown, Warning, admin.NameBrokers(fenced)+humanize.Agree(len(fenced), " is", " are")+" down or cut off (fenced)", fenced...)
 	}
 	if n := view.Leaderless; n > 0 {
 		add(Leaderless, Critical, count(n, "partition", "has", "have")+" no leader"+StaleMark(view))
 	}
 	if n := view.UnderISR; n > 0 {
-		add(UnderReplicated, Warning, count(n, "partition", "is", "are")+" under-replicated"+StaleMark(view))
+		add(UnderReplicated, Warning, count(n, "partition", "is", "are")+" missing a copy"+StaleMark(view))
 	}
 	return append(found, CountDiskProblems(view.LogDirs)...)
 }

@@ -65,7 +65,7 @@ func (s *Snapshot) cause(p *PartitionState, id int32) string {
 	case b == nil || (b.Fenced && b.Failure != nil):
 		return fmt.Sprintf("broker %d is down", id)
 	case b.Fenced:
-		return fmt.Sprintf("broker %d is fenced", id)
+		return fmt.Sprintf("the cluster has stopped using broker %d", id)
 	case s.failed(id):
 		return fmt.Sprintf("broker %d does not respond", id)
 	case slices.Contains(p.Offline, id):
@@ -78,21 +78,24 @@ func (s *Snapshot) cause(p *PartitionState, id int32) string {
 
 func (s *Snapshot) checkPartitions() (found []Finding) {
 	for _, kind := range []struct {
-		check                    string
-		severity                 Severity
-		singular, plural, advice string
+		check            string
+		severity         Severity
+		singular, plural string
+		effect           string // %s stands for the topics
+		advice           string
 	}{
 		{
-			Leaderless, Critical, "has no leader", "have no leader",
-			"bring those replicas back; this command shows what each election waits for, and the risk of forcing it",
+			Leaderless, Critical, "has no leader", "have no leader", "so clients can neither read nor write that part of %s",
+			"get those brokers working again; this command shows what each partition waits for, and the risk of forcing " +
+				"another leader",
 		},
 		{
-			UnderMinISR, Critical, "rejects writes with acks=all", "reject writes with acks=all",
-			"bring those replicas back, to reach min.insync.replicas; this command waits until they have caught up",
+			UnderMinISR, Critical, "rejects writes with acks=all", "reject writes with acks=all", "which leaves too few copies of %s",
+			"get those brokers working again; this command waits until they have caught up",
 		},
 		{
-			UnderReplicated, Warning, "is under-replicated", "are under-replicated",
-			"bring those replicas back, and stop no other node; this command waits until they have caught up",
+			UnderReplicated, Warning, "is missing a copy", "are missing a copy", "so a further failure could stop %s",
+			"get those brokers working again, and stop no other node; this command waits until they have caught up",
 		},
 	} {
 		f := Finding{Check: kind.check, Severity: kind.severity, Advice: kind.advice}
@@ -116,7 +119,7 @@ func (s *Snapshot) checkPartitions() (found []Finding) {
 			listed = append(listed[:3], fmt.Sprintf("%d more", len(listed)-3))
 		}
 		f.Summary = count(len(f.Partitions), "partition", kind.singular, kind.plural) + " because " +
-			strings.Join(listed, " and ")
+			strings.Join(listed, " and ") + ", " + fmt.Sprintf(kind.effect, topicList(f.Topics()))
 		f.Nodes, f.Evidence = slices.Sorted(maps.Keys(nodes)), byTopic(f.Partitions)
 		if kind.check != UnderReplicated {
 			f.Evidence = slices.Concat(s.missingMargin(kind.check), f.Evidence)
@@ -186,7 +189,7 @@ func (s *Snapshot) checkStop() (found []Finding) {
 		if votes && !slices.Contains(down, node) && len(voters)-len(down)-1 <= len(voters)/2 {
 			evidence := []string{s.quorumMargin()}
 			for _, id := range down {
-				evidence = append(evidence, fmt.Sprintf("voter %d is down or behind", id))
+				evidence = append(evidence, fmt.Sprintf("the controller of node %d is down or behind", id))
 			}
 			unsafe(fmt.Sprintf("without node %d the quorum would have no majority", node),
 				"first start the other voters, or add some with `stele quorum add`", evidence, nil)
@@ -217,7 +220,7 @@ func (s *Snapshot) checkStop() (found []Finding) {
 			advice, byTopic(last), last)
 	}
 	if needed != nil {
-		unsafe(fmt.Sprintf("without node %d, %s would fall below min.insync.replicas", node,
+		unsafe(fmt.Sprintf("without node %d, %s would have too few copies to accept writes", node,
 			humanize.Plural(len(needed), "partition")), advice, byTopic(needed), needed)
 	}
 	return found

@@ -83,7 +83,7 @@ func TestRules(t *testing.T) {
 			s.Partitions[0].ISR, s.Adding = []int32{1, 2}, map[kafka.TopicPartition][]int32{{Topic: "t"}: {3}}
 		}, "", ""},
 		"a voter is silent": {
-			func(s *Snapshot) { s.Quorum.CurrentVoters[2].LastFetchTimestamp = 1 }, VoterDown, "2 of 3 voters",
+			func(s *Snapshot) { s.Quorum.CurrentVoters[2].LastFetchTimestamp = 1 }, VoterDown, "2 of 3 voting controllers",
 		},
 		"a broker is cut off": {
 			func(s *Snapshot) { s.Brokers[2].Status.MetadataLagMs = 60_000 }, BrokerIsolated, "for 1m",
@@ -96,14 +96,14 @@ func TestRules(t *testing.T) {
 		},
 		"a stop while a hung broker is still in the ISR": {func(s *Snapshot) {
 			s.Brokers[2].Failure, s.Options.CanStop = admin.NewContactFailure(context.DeadlineExceeded), new(int32(2))
-		}, UnsafeToStop, "60 partitions would fall below"},
+		}, UnsafeToStop, "60 partitions would have too few copies"},
 		"a stop while a broker without a controller is still in the ISR": {func(s *Snapshot) {
 			s.Brokers[2].Status.MetadataLagMs, s.Options.CanStop = 6000, new(int32(2))
-		}, UnsafeToStop, "60 partitions would fall below"},
+		}, UnsafeToStop, "60 partitions would have too few copies"},
 		"a stop while another broker's disk is full": {func(s *Snapshot) {
 			s.Dirs = map[int32][]brokers.LogDir{3: {{DiskSpace: &extension.DiskSpace{Level: levelReserve}}}}
 			s.Options.CanStop = new(int32(2))
-		}, UnsafeToStop, "60 partitions would fall below"},
+		}, UnsafeToStop, "60 partitions would have too few copies"},
 		"a stop of an unknown node": {
 			func(s *Snapshot) { s.Options.CanStop = new(int32(9)) }, UnsafeToStop, "neither a broker nor a voter",
 		},

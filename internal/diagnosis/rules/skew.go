@@ -45,7 +45,7 @@ func (s *Snapshot) checkSkew() (found []Finding) {
 		if replicas[most] >= max(2*replicas[least], replicas[least]+minSkew) {
 			found = append(found, Finding{
 				Check: Skew, Severity: Warning, Nodes: []int32{most, least},
-				Summary: fmt.Sprintf("broker %d has %d replicas, and broker %d has %d", most, replicas[most], least,
+				Summary: fmt.Sprintf("the load is uneven: broker %d has %d replicas, and broker %d has %d", most, replicas[most], least,
 					replicas[least]),
 				Advice: "even them out; add --throttle to the plan to limit the replication traffic",
 				Fix: "stele partition reassign plan --balance --save balance.json && " +
@@ -55,7 +55,7 @@ func (s *Snapshot) checkSkew() (found []Finding) {
 			bytes[most]-bytes[least] > capacity(s.Dirs[most])/5 {
 			found = append(found, Finding{
 				Check: Skew, Severity: Warning, Nodes: []int32{most, least}, Evidence: s.largest(s.Dirs[most]...),
-				Summary: fmt.Sprintf("broker %d stores %s, and broker %d stores %s", most, humanize.Bytes(bytes[most]),
+				Summary: fmt.Sprintf("the disks are used unevenly: broker %d stores %s, and broker %d stores %s", most, humanize.Bytes(bytes[most]),
 					least, humanize.Bytes(bytes[least])),
 				Advice: "check the producers' keys, or move large partitions with `stele partition reassign plan " +
 					"--reassignment-json-file`; this command lists their sizes",

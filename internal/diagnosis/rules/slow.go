@@ -52,7 +52,7 @@ func (s *Snapshot) checkInterruptions() (found []Finding) {
 			f := Finding{
 				Check: BrokerUnstable, Severity: Warning, Nodes: []int32{id},
 				Summary:  fmt.Sprintf("broker %d keeps losing contact with the cluster, although its process does not end", id),
-				Evidence: []string{"the controller has fenced and unfenced it " + howOften(fencings)},
+				Evidence: []string{"the cluster has stopped using it, and taken it back, " + howOften(fencings)},
 				Advice:   fmt.Sprintf("check %s for pauses of the process or the machine, and its network", b.Host),
 				Fix:      "stele events --kind broker --since 15m",
 			}
@@ -150,8 +150,8 @@ func slowFinding(check string, broker int32, slow []*Symptom) (f Finding, slowes
 	for _, y := range slow {
 		took := time.Duration(y.SlowestMs) * time.Millisecond
 		slowest = max(slowest, took)
-		f.Evidence = append(f.Evidence, fmt.Sprintf("%s: %s requests%s take up to %s in the phase %s, %s", y.who(), y.API,
-			resources([]*Symptom{y}), humanize.Latency(took), y.Phase, y.when()))
+		f.Evidence = append(f.Evidence, fmt.Sprintf("%s: %s requests%s spend up to %s %s, %s", y.who(), y.API,
+			resources([]*Symptom{y}), humanize.Latency(took), activityIn(y.Phase), y.when()))
 	}
 	if slowest >= stalledRequest {
 		f.Severity = Critical
@@ -189,18 +189,16 @@ func slowDisk(broker int32, slow []*Symptom, stalledMs int64, slowWrite time.Dur
 func slowRequests(broker int32, phase activity.Phase, slow []*Symptom) Finding {
 	f, slowest := slowFinding(RequestsSlow, broker, slow)
 	f.subject, f.Fix = fmt.Sprintln(broker, phase, f.Severity), "stele clients --by api --phases"
-	doing := "being processed"
 	switch phase {
 	case activity.Queue:
-		doing = "arriving or waiting for memory"
 		f.Advice = "if few clients are affected, check their network; otherwise raise the broker's queued.max.request.bytes"
 	case activity.Replication:
-		doing = "waiting for replication or the controller"
 		f.Advice = "the slow replica is unknown; check the network and the disks of the other brokers and the controllers"
 	default:
 		f.Advice = "the cause is unknown; check the broker's CPU usage, and who sends the most requests"
 	}
-	f.Summary = fmt.Sprintf("requests to broker %d are slow: they spend up to %s %s", broker, humanize.Latency(slowest), doing)
+	f.Summary = fmt.Sprintf("requests to broker %d are slow: they spend up to %s %s", broker, humanize.Latency(slowest),
+		activityIn(phase.String()))
 	return f
 }
 

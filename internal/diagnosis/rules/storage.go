@@ -66,7 +66,7 @@ func (s *Snapshot) checkDisk(dir brokers.LogDir, byUsage bool) (f Finding, ok bo
 	case dir.State == "offline":
 		return Finding{
 			Check: DiskOffline, Severity: Critical, Nodes: f.Nodes,
-			Summary: "the log directory " + where + " is offline",
+			Summary: "the log directory " + where + " is offline, so that broker cannot use the records in it",
 			Advice:  "this command shows the error; repair the disk, its mount or its permissions, and restart the broker",
 			Fix:     fmt.Sprintf("stele events --kind disk --node %d", dir.Broker),
 		}, true
@@ -97,7 +97,8 @@ func (s *Snapshot) checkDisk(dir brokers.LogDir, byUsage bool) (f Finding, ok bo
 	}
 	foreign := 10*dir.Size < used
 	if space != nil {
-		f.Evidence = append(f.Evidence, fmt.Sprintf("log.dir.soft.limit.bytes is %s, and log.dir.reserve.bytes is %s",
+		f.Evidence = append(f.Evidence, fmt.Sprintf("writes are slowed below %s of free space (log.dir.soft.limit.bytes), and stopped "+
+			"below %s (log.dir.reserve.bytes)",
 			humanize.Bytes(space.SoftLimit), humanize.Bytes(space.Reserve)))
 		for _, g := range space.Growing {
 			f.Evidence = append(f.Evidence, fmt.Sprintf("%s has grown by %s/s over the last minutes", g.Topic, humanize.Bytes(g.BytesPerSec)))

@@ -12,6 +12,9 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
+// StillStarting is the state of a node that is not ready, and does not wait for anything in particular.
+const StillStarting = "this node is still starting"
+
 // staticVoters returns the IDs in controller.quorum.voters, or this node's ID if that is empty.
 func (d *Directories) staticVoters() ([]int32, error) {
 	voters, err := d.config.QuorumVoters()
@@ -119,7 +122,8 @@ func (d *Directories) formatAsObserver(why error) error {
 func (d *Directories) FormQuorum(ctx context.Context, peers *quorum.PeerTransport, setState func(string)) error {
 	waiting := func(cause string) {
 		d.logger.Info("waiting for the other voters", "cause", cause)
-		setState("waiting for the other voters of its quorum: " + cause)
+		setState("this node is waiting for the other nodes of its cluster: " + cause +
+			"; check that those nodes run, and that no firewall blocks their controller port")
 	}
 	if d.unstarted {
 		if err := d.leaveUnstarted(ctx, peers, waiting); err != nil {
@@ -142,7 +146,7 @@ func (d *Directories) FormQuorum(ctx context.Context, peers *quorum.PeerTranspor
 	d.logger.Info("forming the quorum", "cluster", d.ClusterID, "node", d.id,
 		"directory", d.IDs[dir].String(), "voters", ids)
 	voters, err := peers.Form(ctx, ids, waiting)
-	setState("has not been reached yet")
+	setState(StillStarting)
 	var emptied *quorum.EmptiedDiskError
 	if errors.As(err, &emptied) {
 		return d.formatAsObserver(err)

@@ -334,9 +334,10 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 		closeOnce(l.unfenced)
 	}
 	if response.IsFenced && l.State() == StateRunning {
-		l.setHealth("is fenced: the controller did not hear from it in time")
+		l.setHealth("the cluster has stopped using this broker (it is fenced), because the controller did not hear from it " +
+			"in time; check its network, and whether its process was paused")
 	} else if len(full) > 0 && l.othersCanServe() {
-		l.setHealth("has a log directory that is down to log.dir.reserve.bytes; free disk space")
+		l.setHealth("a disk of this broker is full, apart from its reserve (log.dir.reserve.bytes); free disk space")
 	} else {
 		l.setHealth("")
 	}

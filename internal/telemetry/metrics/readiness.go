@@ -5,33 +5,23 @@ import (
 	"sync"
 )
 
-// Readiness tracks the conditions for a node to be ready. Each starts unmet and may change either way. It is safe for
-// concurrent use.
+// Readiness tracks the conditions for a node to be ready. Each may change either way. It is safe for concurrent use.
 type Readiness struct {
 	mu      sync.Mutex
 	reasons map[string]string // why each condition is unmet; "" if met
 	explain map[string]func() string
 }
 
-// NewReadiness returns a readiness that waits for the named conditions.
-func NewReadiness(conditions ...string) *Readiness {
-	r := &Readiness{reasons: make(map[string]string, len(conditions)), explain: map[string]func() string{}}
-	for _, c := range conditions {
-		r.reasons[c] = "has not been reached yet"
-	}
-	return r
+// NewReadiness returns a readiness with one condition, which is unmet for the given reason.
+func NewReadiness(condition, reason string) *Readiness {
+	return &Readiness{reasons: map[string]string{condition: reason}, explain: map[string]func() string{}}
 }
 
 // Met marks a condition as met.
 func (r *Readiness) Met(condition string) { r.set(condition, "") }
 
-// NotMet marks a condition as unmet for the given reason.
-func (r *Readiness) NotMet(condition, reason string) {
-	if reason == "" {
-		reason = "is not met"
-	}
-	r.set(condition, reason)
-}
+// NotMet marks a condition as unmet. Operators see only the reason, which must be a whole sentence and not empty.
+func (r *Readiness) NotMet(condition, reason string) { r.set(condition, reason) }
 
 func (r *Readiness) set(condition, reason string) {
 	r.mu.Lock()
@@ -51,7 +41,7 @@ func (r *Readiness) Explain(condition string, how func() string) {
 	r.explain[condition] = how
 }
 
-// Missing returns a sorted line for each unmet condition. It is empty if the node is ready.
+// Missing returns the reasons of the unmet conditions, sorted. It is empty if the node is ready.
 func (r *Readiness) Missing() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -61,7 +51,7 @@ func (r *Readiness) Missing() []string {
 			reason = how()
 		}
 		if reason != "" {
-			out = append(out, condition+": "+reason)
+			out = append(out, reason)
 		}
 	}
 	sort.Strings(out)

@@ -36,7 +36,8 @@ func get(t *testing.T, url string) (int, string) {
 // /readyz returns 503 with the unmet conditions, and 200 only while all are met. /livez and /metrics always respond.
 func TestEndpoint(t *testing.T) {
 	t.Parallel()
-	ready := NewReadiness("metadata", "listeners")
+	ready := NewReadiness("metadata", "the metadata is missing")
+	ready.NotMet("listeners", "no listener is open")
 	metrics := NewRegistry()
 	pages := Handler(metrics, ready)
 	pages.Handle("/debug/pprof/", profiles.Handler())
@@ -51,7 +52,7 @@ func TestEndpoint(t *testing.T) {
 	}()
 	base := "http://" + e.Addr().String()
 	code, body := get(t, base+"/readyz")
-	if code != 503 || body != "listeners: has not been reached yet\nmetadata: has not been reached yet\n" {
+	if code != 503 || body != "no listener is open\nthe metadata is missing\n" {
 		t.Fatalf("%d %q", code, body)
 	}
 	ready.Met("listeners")
@@ -59,8 +60,8 @@ func TestEndpoint(t *testing.T) {
 	if code, body = get(t, base+"/readyz"); code != 200 || body != "ready\n" {
 		t.Fatalf("%d %q", code, body)
 	}
-	ready.NotMet("metadata", "is 12 s behind")
-	if code, body = get(t, base+"/readyz"); code != 503 || body != "metadata: is 12 s behind\n" {
+	ready.NotMet("metadata", "the metadata is 12 s behind")
+	if code, body = get(t, base+"/readyz"); code != 503 || body != "the metadata is 12 s behind\n" {
 		t.Fatalf("%d %q", code, body)
 	}
 	if code, _ = get(t, base+"/livez"); code != 200 {

@@ -129,7 +129,7 @@ func TestIncident_hot_partition(t *testing.T) {
 	}
 	s.must(member.CommitUncommittedOffsets(s.timeoutContext()))
 	s.write("orders", 2, 4950)
-	s.keep("e", s.awaitOutput(explainBilling, "1 hot-partition, 3 fine", "orders-2: 4950 records behind",
+	s.keep("e", s.awaitOutput(explainBilling, "1 with far more writes than the others, 3 fine", "orders-2: 4950 records behind",
 		"it got 5000 records", "other partitions 50 on average"))
 }
 

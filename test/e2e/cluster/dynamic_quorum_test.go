@@ -170,9 +170,11 @@ func TestReadyzSaysThatEveryVoterMustStartAfterAllAddressesChanged(t *testing.T)
 	}
 	defer n.Kill()
 	harness.Eventually(t, 30*time.Second, 20*time.Millisecond, func() error {
-		const want = "every voter must start"
-		if missing := strings.Join(n.NotReady(), "; "); !strings.Contains(missing, want) {
-			return fmt.Errorf("/readyz says %q, want %q", missing, want)
+		missing := strings.Join(n.NotReady(), "; ")
+		for _, want := range []string{"this node is waiting for node 2 at 127.0.0.1:", "every voter must start"} {
+			if !strings.Contains(missing, want) {
+				return fmt.Errorf("/readyz says %q, want %q", missing, want)
+			}
 		}
 		return nil
 	})

@@ -317,7 +317,7 @@ func TestReadyzOfAControllerWithoutAVote(t *testing.T) {
 			t.Fatal(err)
 		}
 		if missing := strings.Join(n.NotReady(),
-			"\n"); !strings.Contains(missing, "voter: this controller has no vote") ||
+			"\n"); !strings.Contains(missing, "this controller has no vote") ||
 			!strings.Contains(missing, fmt.Sprintf("stele quorum add 127.0.0.1:%d", tr.ports[3])) {
 			t.Errorf("%s: /readyz says %q", when, missing)
 		}

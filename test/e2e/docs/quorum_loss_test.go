@@ -70,7 +70,7 @@ stele topic create recreated
 	r.write("orders", "moved")
 
 	h.kill(1)
-	h.sh("until stele doctor --in-sync 2>&1 | grep 'voter 1 is down or behind'; do :; done")
+	h.sh("until stele doctor --in-sync 2>&1 | grep 'controller of node 1 is down or behind'; do :; done")
 	h.sh(`echo '{"version":1,"partitions":[{"topic":"moved","partition":0,"replicas":[5]}]}' > moves.json
 until stele config set --topic orders retention.ms=-1; do :; done
 stele partition reassign plan --reassignment-json-file moves.json --save plan.json

@@ -27,8 +27,8 @@ func TestOverdueBackupIsReportedWithItsCause(t *testing.T) {
 	c.sh("stele config set --all-brokers remote.log.manager.copy.max.bytes.per.second=1")
 	c.write("orders", "uses up the quota", 1)
 	// On a busy machine the backup is also overdue for a moment without the limit, so the writes go on until the limit applies.
-	c.prints("echo waits | stele produce orders; stele doctor", "per.second limits the uploads")
-	c.finds("backup-overdue", "remote.log.manager.copy.max.bytes.per.second limits the uploads")
+	c.prints("echo waits | stele produce orders; stele doctor", "have reached their speed limit")
+	c.finds("backup-overdue", "raise remote.log.manager.copy.max.bytes.per.second")
 	c.prints("stele backup status || echo status $?", "Overdue: the cluster is backed up until", "status 1")
 	c.prints("stele events --kind tier", "a restore would lose at least")
 	c.sh("stele config set --all-brokers --delete remote.log.manager.copy.max.bytes.per.second")

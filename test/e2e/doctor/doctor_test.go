@@ -41,7 +41,7 @@ func TestOutages(t *testing.T) {
 	c.prints("stele doctor --can-stop 2", "1 partition would have no leader", "strict: partition 0")
 
 	c.nodes[1].Shutdown(c.t)
-	c.finds("broker-down leaderless under-min-isr under-replicated", "broker 2 is down", "2 of 3 voters",
+	c.finds("broker-down leaderless under-min-isr under-replicated", "broker 2 is down", "2 of 3 voting controllers",
 		"1 partition has no leader because broker 2 is down", "single: partition", "strict: partition 0")
 	c.prints("stele doctor --can-stop 3", "the quorum would have no majority", "safe: partition 0")
 	c.prints("stele topic describe --unavailable-partitions", "single  id", "ELR")
@@ -122,7 +122,7 @@ func TestConditionsOfOneNode(t *testing.T) {
 	c.healthy() // no consumer has used the group yet
 	member := c.connect(kgo.ConsumerGroup("it's late"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit())
 	c.must(member.PollFetches(t.Context()).Err())
-	c.finds("retention-risk", "it's late (Stable) is 1 record behind in orders-0")
+	c.finds("retention-risk", "it's late is 1 record behind in orders-0")
 	c.repairs(fix{rule: "atRisk", check: rules.RetentionRisk, command: "config set"})
 	member.LeaveGroup()
 
@@ -136,7 +136,7 @@ func TestConditionsOfOneNode(t *testing.T) {
 	c.serves("/metrics", `stele_group_lag_records{group="done",topic="payments"} 0`)
 
 	c.sh("stele config set --broker 1 log.dir.reserve.bytes=1000000000000000")
-	c.finds("disk-full", "accept no more records", "log.dir.reserve.bytes is 1.0 PB")
+	c.finds("disk-full", "accept no more records", "below 1.0 PB (log.dir.reserve.bytes)")
 	c.sh("stele config set --broker 1 --delete log.dir.reserve.bytes")
 	c.healthy()
 
@@ -228,7 +228,7 @@ func TestRetentionRiskOfAShareGroup(t *testing.T) {
 	join.GroupID, join.MemberID, join.SubscribedTopicNames = "workers", "idle", []string{"jobs"}
 	_, err := join.RequestWith(t.Context(), c.connect())
 	c.must(err)
-	c.finds("retention-risk", "workers (Stable) is 1 record behind in jobs-0")
+	c.finds("retention-risk", "workers is 1 record behind in jobs-0")
 	c.sh("stele consume jobs --share-group workers --count 1")
 	c.healthy()
 }

@@ -189,8 +189,8 @@ stele profile create production --from production/admin.properties --replace`)
 				heals = append(heals, c.Filter(production.Drop, east.Hosts, host, controllerPort))
 			}
 			c.Start(east.Hosts...)
-			c.Await("stele apply production/cluster.yaml --wait 1s --command-config first.properties", "waiting for the other voters")
-			c.MustFail("stele doctor --timeout 2s --command-config first.properties", "waiting for the other voters")
+			c.Await("stele apply production/cluster.yaml --wait 1s --command-config first.properties", "waiting for the other nodes")
+			c.MustFail("stele doctor --timeout 2s --command-config first.properties", "waiting for the other nodes")
 			for _, heal := range heals {
 				heal()
 			}
