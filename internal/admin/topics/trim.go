@@ -95,21 +95,22 @@ func PlanTrim(ctx context.Context, client *kgo.Client, selection admin.Selection
 		}
 	}
 	if len(trim.Partitions) > 0 {
-		trim.countRecords(ctx, client, topic)
-		trim.findGroups(ctx, client)
+		knowsGaps := trim.countRecords(ctx, client, topic)
+		trim.findGroups(ctx, client, knowsGaps)
 	}
 	return trim, nil
 }
 
 // countRecords leaves out the gaps. After a restore, a partition with 200 records can have a million offsets.
-func (t *Trim) countRecords(ctx context.Context, client *kgo.Client, topic admin.TopicState) {
+func (t *Trim) countRecords(ctx context.Context, client *kgo.Client, topic admin.TopicState) (knowsGaps bool) {
 	newStarts := admin.PartitionNumbers{}
 	for _, p := range t.Partitions {
 		newStarts[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Before
 	}
 	allGaps, errAll := admin.OffsetsInGaps(ctx, client, topic.Partitions, nil)
 	remainingGaps, errRemaining := admin.OffsetsInGaps(ctx, client, topic.Partitions, newStarts)
-	if errAll != nil || errRemaining != nil {
+	knowsGaps = errAll == nil && errRemaining == nil
+	if !knowsGaps {
 		// A preview may overstate a loss, but must never understate it.
 		allGaps, remainingGaps = nil, nil
 	}
@@ -121,16 +122,17 @@ func (t *Trim) countRecords(ctx context.Context, client *kgo.Client, topic admin
 		p.Remaining = max(0, p.HighWatermark-p.Before-remainingGaps[at])
 		t.Records += p.Records
 	}
+	return knowsGaps
 }
 
 // unreadBy returns how many of the deleted records a group has not consumed. lag is nil if it has no commit in the partition.
-func (p *PartitionTrim) unreadBy(lag *groups.PartitionLag, isShareGroup bool) int64 {
+// isComparable is set if the lag counts the same offsets as Remaining.
+func (p *PartitionTrim) unreadBy(lag *groups.PartitionLag, isComparable bool) int64 {
 	if lag == nil {
 		return p.Records
 	}
 	unread := min(p.Records, p.Before-lag.CommittedOffset)
-	// The lag leaves out the gaps. That of a share group also leaves out acknowledged records, which may be among the remaining.
-	if hasCurrentLag := lag.Lag >= 0 && lag.HighWatermark >= p.HighWatermark; hasCurrentLag && !isShareGroup {
+	if hasCurrentLag := lag.Lag >= 0 && lag.HighWatermark >= p.HighWatermark; hasCurrentLag && isComparable {
 		unread = min(unread, lag.Lag-p.Remaining)
 	}
 	return max(0, unread)
@@ -156,7 +158,7 @@ func checkTrim(ctx context.Context, client *kgo.Client, topic admin.TopicState, 
 	return nil
 }
 
-func (t *Trim) findGroups(ctx context.Context, client *kgo.Client) {
+func (t *Trim) findGroups(ctx context.Context, client *kgo.Client, knowsGaps bool) {
 	lags, missing, err := admin.RetryPartial(ctx, func() (lags []groups.GroupLag, missing, err error) {
 		return groups.Lags(ctx, client, admin.RequestTimeout)
 	})
@@ -178,7 +180,8 @@ func (t *Trim) findGroups(ctx context.Context, client *kgo.Client) {
 			loss.Type = groups.ShareProtocol
 		}
 		for _, p := range t.Partitions {
-			loss.Records += p.unreadBy(committed[p.Partition], group.Share)
+			// A lag leaves out the gaps. That of a share group also leaves out acknowledged records, which may be among the remaining.
+			loss.Records += p.unreadBy(committed[p.Partition], knowsGaps && !group.Share)
 		}
 		if loss.Records > 0 {
 			t.Groups = append(t.Groups, loss)

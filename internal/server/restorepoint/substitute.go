@@ -45,7 +45,7 @@ func (s *Service) mustSubstitute(ctx context.Context, watch *storeWatch) bool {
 	}
 	writer := s.o.Tier.NewPointWriter()
 	defer writer.Close()
-	err := writer.Begin(ctx)
+	err := writer.Peek(ctx)
 	watch.readAt = time.Now()
 	if err != nil {
 		// After an outage of the whole store, the taker must get the time for a point.

@@ -613,8 +613,14 @@ func (l *Log) replaceSegments(at int, old, cleaned []*logSegment) error {
 	if invariant.Enabled {
 		l.checkReplacement(old, cleaned)
 	}
-	if err := l.allowGapsBelow(l.lastGap(cleaned, l.list.segs[at+len(old)].base)); err != nil {
-		return err
+	if gapEnd := l.lastGap(cleaned, l.list.segs[at+len(old)].base); gapEnd > 0 {
+		if err := l.allowGapsBelow(gapEnd); err != nil {
+			return err
+		}
+		// After a crash, a replaced segment that the inventory still lists in the gap would look removed.
+		if err := l.removeInventory(); err != nil {
+			return err
+		}
 	}
 	vfs.Failpoint("cleaned-written")
 	if err := l.mu.lendDuring(func() error { return l.commitSwap(cleaned) }); err != nil {

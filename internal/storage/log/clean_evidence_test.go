@@ -3,8 +3,10 @@ package log
 import (
 	"fmt"
 	"strings"
+	"syscall"
 	"testing"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/segment"
 )
@@ -153,4 +155,19 @@ func TestARepairCopiesASalvageOnlyOverRecordsThatAreLostHereToo(t *testing.T) {
 		t.Errorf("the repair returned %v, want it to reject the salvaged replica", err)
 	}
 	expect(t, "the first record", nextRecord(hasTheRecords.viewUntilEnd(t), 0), 0)
+}
+
+func TestASegmentThatCompactionHasDroppedBeforeAGapIsNoDamageEvenIfTheInventoryCannotBeWritten(t *testing.T) {
+	t.Parallel()
+	x := withKeys(t, "abzzccdze", inOneEpoch).close()
+	expect(t, "damage after Kafka has stopped", x.reopenWithout(-1, 6, 4), "")
+	p := x.probed()
+	x.cfg.SegmentBytes = 1 << 20 // so that the first two segments become one
+	x.open(func(o *Options) {
+		o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark, o.CleanedTo = true, 0, 9, 9, 0
+	})
+	p.before("create "+extension.FileInventory, func() error { return syscall.ENOSPC })
+	x.mustPass()
+	x.open(func(o *Options) { o.LogStart, o.RecoveryPoint, o.HighWatermark, o.CleanedTo = 0, 9, 9, 8 })
+	expect(t, "the damage after a crash", len(x.log.Damaged()), 0)
 }

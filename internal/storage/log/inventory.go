@@ -54,3 +54,15 @@ func (l *Log) takeInventory() (inventory segment.Inventory, isNeeded bool) {
 	}
 	return inventory, isNeeded
 }
+
+// removeInventory durably removes the file, until the next saveInventory. The caller holds mu.
+func (l *Log) removeInventory() error {
+	if hasFile := len(l.inventory.saved.Segments) > 0; !hasFile {
+		return nil
+	}
+	l.inventory.saved = segment.Inventory{}
+	if err := removeDurably(l.o.FS, l.path(extension.FileInventory)); err != nil {
+		return l.diskError("remove "+extension.FileInventory, err)
+	}
+	return nil
+}

@@ -2,6 +2,7 @@ package tier
 
 import (
 	"context"
+	"errors"
 	"math"
 	"slices"
 
@@ -45,15 +46,18 @@ func (d *download) downloadParts() error {
 		if err != nil {
 			return err
 		}
+		isAppended := local.end >= part.To // by an earlier attempt or an earlier leader
 		d.manifest, err = d.m.bucket.ManifestOfPart(d.ctx, d.from, part)
-		if err != nil {
+		if isAppended && errors.Is(err, ErrExpired) {
+			continue // the replica has the records, and must not stay unavailable because the backup no longer has them
+		} else if err != nil {
 			return err
 		}
 		if err := d.storeHolesOfCopy(&restored); err != nil {
 			return err
 		}
-		if local.end >= part.To {
-			continue // an earlier attempt or an earlier leader has appended it
+		if isAppended {
+			continue
 		}
 		d.epochs, d.end = d.manifest.remote().Epochs, local.end
 		if part == parts[0] {

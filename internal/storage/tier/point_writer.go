@@ -67,6 +67,9 @@ func (w *PointWriter) Begin(ctx context.Context) error {
 	return err
 }
 
+// Peek is like Begin, for a broker that only watches the points. A failure is not reported, because the taker reports the same.
+func (w *PointWriter) Peek(ctx context.Context) error { return w.readIndex(ctx) }
+
 // Points returns the stored points as of the last Begin or Add that has succeeded, oldest first. Do not modify them.
 func (w *PointWriter) Points() []PointInfo { return w.points }
 

@@ -114,6 +114,10 @@ func (m *Manager) measureSpeed(ctx context.Context, sample []sampledChunk) (spee
 	var bytes int64
 	began := time.Now()
 	load := func(ctx context.Context, c sampledChunk) (int64, error) {
+		// A restore is throttled too, so the limit belongs in the estimate.
+		if err := m.awaitFetchQuota(ctx, c.requestSize()); err != nil {
+			return 0, err
+		}
 		return c.Size, download(ctx, c, c.requestSize())
 	}
 	err = inOrderByWeight(ctx, sample, maxDownloads*requestsAhead, sampledChunk.weight, load, func(_ sampledChunk, size int64) error {

@@ -152,6 +152,10 @@ func (all restoredLogs) holesIn(m *Manifest, e Entry) (holes []Damage) {
 
 // withoutAbandoned returns a copy of objects in which those from before the restore have only the restored records.
 func (r restoredLog) withoutAbandoned(objects []foundObject) (kept []foundObject) {
+	// Each leader of a copy repeats its holes while other partitions are still downloading. The earlier leaders' uploads stay valid.
+	if isOfCopy := r.End == 0 && len(r.Holes) > 0; isOfCopy {
+		return slices.Clone(objects)
+	}
 	for _, o := range objects {
 		if o.uploader < r.leaderEpoch {
 			end := r.sharedEnd(o)
