@@ -17,7 +17,7 @@ var advice = map[*kerr.Error]string{
 	kerr.TopicAlreadyExists:               "choose another name, or `stele topic alter` to change it",
 	kerr.UnknownTopicOrPartition:          "no such topic; `stele topic list` shows those that exist",
 	kerr.InvalidTopicException:            "use letters, digits, dot, dash and underscore, at most 249 of them",
-	kerr.InvalidReplicationFactor:         "the replication factor exceeds the number of brokers; `stele cluster describe` lists them",
+	kerr.InvalidReplicationFactor:         "the replication factor exceeds the number of brokers; `stele cluster describe` lists them; choose a lower factor, or add brokers",
 	kerr.InvalidPartitions:                "the number of partitions must be positive, and can only grow",
 	kerr.NonEmptyGroup:                    "the group has members; stop its consumers first",
 	kerr.GroupIDNotFound:                  "no such group; `stele group list` shows those that exist",
@@ -30,7 +30,7 @@ var advice = map[*kerr.Error]string{
 	kerr.CoordinatorNotAvailable:          "the coordinator is starting or down, or there are fewer brokers than the replication factor of its topic; `stele cluster describe` lists them",
 	kerr.CoordinatorLoadInProgress:        "the coordinator is loading; try again",
 	kerr.DelegationTokenAuthDisabled:      "set the same delegation.token.secret.key on every node",
-	kerr.DelegationTokenRequestNotAllowed: "this needs a connection authenticated by SASL or a client certificate, and not by a token",
+	kerr.DelegationTokenRequestNotAllowed: "log in with a user's password or a client certificate, and not with a token; --profile or --command-config selects the login",
 	kerr.TransactionalIDNotFound:          "no such transactional id; `stele txn list` shows those that exist",
 }
 

@@ -107,7 +107,8 @@ func TestFromBeyondTheEnd(t *testing.T) {
 	fresh(t, "t-beyond")
 	ok(t, "1\n2\n", "produce", "t-beyond")
 	if r := run(t, "", "consume", "t-beyond", "-e", "--from", "99"); r.status != 0 || r.out != "" ||
-		r.err != "note: --from 99 is beyond the end: the next offset to be written is 2\n" {
+		r.err != "note: --from 99 is beyond the end: the next offset to be written is 2; "+
+			"choose a lower offset to read existing records\n" {
 		t.Errorf("%+v", r)
 	}
 	if r := run(t, "", "consume", "t-beyond", "-e", "--from", "2"); r.status != 0 || r.err != "" {
@@ -192,7 +193,7 @@ func TestRunningBrokerIsNotUnregistered(t *testing.T) {
 		"it is running", "stele cluster describe")
 	fails(t, 1, []string{"broker", "remove", "--yes", "77", "--unregister-only"},
 		"BROKER_ID_NOT_REGISTERED", "stele cluster describe")
-	fails(t, 1, []string{"quorum", "remove", "--yes", "1"}, "it is the only voter [VOTER_NOT_FOUND]")
+	fails(t, 1, []string{"quorum", "remove", "--yes", "1"}, "it is the only voter", "`stele quorum add` [VOTER_NOT_FOUND]")
 	if view := asJSON[brokers.Cluster](t, "cluster", "describe"); len(view.Brokers) != 1 || view.Brokers[0].Fenced {
 		t.Errorf("%+v", view.Brokers)
 	}

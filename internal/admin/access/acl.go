@@ -75,7 +75,7 @@ func aclError(what string, err error, message *string, needed security.Operation
 			admin.ErrorName{Err: kerr.ClusterAuthorizationFailed})
 	}
 	if err == kerr.SecurityDisabled {
-		return fmt.Errorf("%s: ACLs are not enforced; set authorizer.class.name=%s on all nodes [%w]", what,
+		return fmt.Errorf("%s: ACLs are not enforced; set authorizer.class.name=%s on all nodes, and restart them [%w]", what,
 			config.StandardAuthorizer, admin.ErrorName{Err: kerr.SecurityDisabled})
 	}
 	return admin.WrapError(what, err, admin.StringOrEmpty(message))

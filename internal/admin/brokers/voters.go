@@ -124,7 +124,8 @@ func AddVoter(
 		voter, err = identifyController(ctx, access, addr, clusterID)
 	}
 	if err != nil {
-		return voter, fmt.Errorf("identify the controller at %s (is that its controller listener?): %w", addr, err)
+		return voter, fmt.Errorf("identify the controller at %s (check that the node runs, and that this is the port of its "+
+			"controller listener): %w", addr, err)
 	}
 	// If the leader is unreachable from here, it rejects the request itself, with a less clear error.
 	limited, cancel := context.WithTimeout(ctx, admin.QueryTimeout)

@@ -31,7 +31,8 @@ const Latest = -1
 const BuiltInURL = "http://built-in"
 
 // ErrNoRegistry is the error of a RegistryOptions.BuiltIn whose cluster serves no registry.
-var ErrNoRegistry = errors.New("the cluster's schema registry is off; set schema.registry.listen on its brokers")
+var ErrNoRegistry = errors.New("the cluster's schema registry is off; set schema.registry.listen on its brokers, " +
+	"for example to :8081, and restart them")
 
 var errNotRegistered = errors.New("it is not in the schema registry")
 

@@ -239,7 +239,8 @@ func (r *consumeLoop) findEnds(ctx context.Context, partitions []consumer.TopicP
 		return err
 	}
 	if r.o.group == "" {
-		fmt.Fprintf(r.notes, "note: --from %d is beyond the end: the next offset to be written is %d\n", r.start.Value, furthest)
+		fmt.Fprintf(r.notes, "note: --from %d is beyond the end: the next offset to be written is %d; "+
+			"choose a lower offset to read existing records\n", r.start.Value, furthest)
 	}
 	return nil
 }

@@ -34,8 +34,8 @@ and stele topic purge frees its space. A topic with deletion.protection.enable=t
 		RunE: func(cmd *cobra.Command, topics []string) error {
 			for _, topic := range topics {
 				if content, internal := internalTopicContent[topic]; internal && !force {
-					return command.Usagef("%s is an internal topic: deleting it destroys %s; pass --force to confirm",
-						topic, content)
+					return command.Usagef("%s is an internal topic: deleting it destroys %s; leave it, or "+
+						"pass --force to confirm", topic, content)
 				}
 			}
 			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
@@ -194,7 +194,7 @@ func findDeleted(ctx context.Context, client *kgo.Client, name, id string) (topi
 	}
 	if len(list.Topics) == 0 {
 		return list, noLocalCopyError{fmt.Errorf("no deleted topic %s is within its grace period; "+
-			"`stele topic list --deleted` shows those that are", name)}
+			"`stele topic list --deleted` shows those that are, and so can still be brought back", name)}
 	}
 	return list, nil
 }

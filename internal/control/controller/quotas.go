@@ -2,8 +2,10 @@ package controller
 
 import (
 	"cmp"
+	"maps"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -139,7 +141,8 @@ func checkQuota(keys map[string]quotaKind, key string, value float64) *Error {
 	}
 	switch {
 	case !known:
-		return errorf(ErrInvalidRequest, "Invalid configuration key %s", key)
+		return errorf(ErrInvalidRequest, "Invalid configuration key %s; use one of %s", key,
+			strings.Join(slices.Sorted(maps.Keys(keys)), ", "))
 	case math.IsNaN(value) || math.IsInf(value, 0):
 		return errorf(ErrInvalidRequest, "Quota %s must be a finite number", key)
 	case value <= 0:

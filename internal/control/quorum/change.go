@@ -25,7 +25,8 @@ var (
 	// ErrChangePending: another change of the membership is under way.
 	ErrChangePending = errors.New("another change of the voters is under way")
 	// ErrLastVoter: a quorum has at least one voter.
-	ErrLastVoter = errors.New("it is the only voter")
+	ErrLastVoter = errors.New("it is the only voter, and the cluster needs a voting controller; first add another with " +
+		"`stele quorum add`")
 )
 
 // memberChange is the single voter change in flight.

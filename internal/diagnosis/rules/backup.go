@@ -35,7 +35,9 @@ type backupDelay struct{ cause, advice, fix string }
 var (
 	delayedByConflict = &backupDelay{
 		"the store has another writer, other records or damaged objects",
-		"nothing is uploaded until that is settled; this command names the partitions", "stele backup status",
+		"nothing is uploaded until that is settled; check that no other cluster writes to the same store; this command names the " +
+			"partitions",
+		"stele backup status",
 	}
 	delayedByErrors = &backupDelay{
 		"uploads fail", "this command shows the error; the backup catches up by itself once that is fixed",
@@ -43,8 +45,8 @@ var (
 	}
 	delayedByObstacle = &backupDelay{
 		"no complete restore point can be taken",
-		"a complete point needs the controller, a leader for every backed-up partition, and brokers that respond to " +
-			"each other quickly; this command shows the incomplete points, which protect the other partitions",
+		"get the brokers working again: a complete point needs the controller, a leader for every backed-up partition, and " +
+			"brokers that respond to each other quickly; this command shows the incomplete points, which protect the other partitions",
 		"stele backup list",
 	}
 	delayedByRateLimit = &backupDelay{
@@ -226,7 +228,8 @@ func (s *Snapshot) checkRestore() []Finding {
 	case len(stuck) > 0:
 		f.Severity, f.Evidence, listed = Critical, []string{firstError}, stuck
 		f.Summary = "a restore is stuck: " + humanize.Plural(len(stuck), "partition") + " cannot be downloaded from the backup"
-		f.Advice = "the brokers keep trying; remove the cause, then run the same `stele backup restore` command again"
+		f.Advice = "the brokers keep trying; remove the cause that is named above, then run the same " +
+			"`stele backup restore` command again"
 	case len(downloading) > 0:
 		listed = downloading
 		f.Summary = "a restore is in progress: " + count(len(downloading), "partition", "rejects", "reject") +

@@ -34,7 +34,8 @@ func (s *Snapshot) checkTransactions() (found []Finding) {
 				t.StartOffset),
 			Evidence: []string{fmt.Sprintf("producer %d last wrote %s ago, and no coordinator tracks its transaction",
 				t.ProducerID, humanize.Duration(saturate.Millis(t.AgeMs)))},
-			Advice: "abort it", Fix: fmt.Sprintf("stele txn abort %s %s %d", flags, operand(t.Topic), t.Partition),
+			Advice: "abort it with this command: its unfinished records are discarded, and the consumers continue",
+			Fix:    fmt.Sprintf("stele txn abort %s %s %d", flags, operand(t.Topic), t.Partition),
 		})
 	}
 	return fewest(found)

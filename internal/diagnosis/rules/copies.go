@@ -213,7 +213,8 @@ func (s *Snapshot) checkLost() []Finding {
 	f := Finding{
 		Check: RecordsLost, Severity: Critical, Fix: "stele events --kind truncation",
 		Advice: "write the lost records again, and check the consumers that had read them; more replicas or " +
-			"flush.messages=1 protect against a power loss; `stele discarded purge` ends this finding",
+			"flush.messages=1 protect against a power loss; `stele discarded purge` ends this finding, but also erases " +
+			"for good the deleted topics and other records that `stele discarded list` shows",
 	}
 	for _, b := range s.brokersWithStatus() {
 		for _, d := range b.Status.Discarded {
@@ -247,8 +248,8 @@ func (s *Snapshot) addCorruptFiles(f *Finding, pathsOf func(*extension.NodeStatu
 func (s *Snapshot) checkJournals() []Finding {
 	f := Finding{
 		Check: JournalDamaged, Severity: Warning, Fix: "stele events --kind disk",
-		Advice: "if the crash was a power loss, a partition with flush.messages that no other broker had may have lost its " +
-			"latest records; check the disk, and then delete the files, which ends this finding",
+		Advice: "if the crash was a power loss, a partition that no other broker had may have lost its latest records, " +
+			"which its producers must then send again; check the disk, and then delete the files named above, which ends this finding",
 	}
 	s.addCorruptFiles(&f, func(status *extension.NodeStatus) []string { return status.DamagedJournals })
 	f.Summary = fmt.Sprintf("acknowledged records may be missing, because %s could not replay a journal after a crash",
@@ -260,8 +261,8 @@ func (s *Snapshot) checkJournals() []Finding {
 func (s *Snapshot) checkLogStarts() []Finding {
 	f := Finding{
 		Check: LogStartLost, Severity: Warning,
-		Advice: "compare the log start offsets of the partitions with those in the file, of which any may be wrong, and " +
-			"repeat the DeleteRecords requests that were undone; then delete the file, which ends this finding",
+		Advice: "if anyone has deleted records by hand, delete them again with `stele topic trim TOPIC:PARTITION --before OFFSET`; " +
+			"the file lists the offset at which each partition began, of which any may be wrong; then delete the file, which ends this finding",
 	}
 	s.addCorruptFiles(&f, func(status *extension.NodeStatus) []string { return status.CorruptLogStarts })
 	f.Summary = fmt.Sprintf("deleted records may be readable again, because %s started with a corrupt checkpoint of "+
@@ -301,8 +302,8 @@ func (s *Snapshot) checkRetentionPause() []Finding {
 			Check: RetentionPaused, Severity: Warning, Fix: "stele cluster resume-retention",
 			Summary: fmt.Sprintf("retention and compaction are paused for another %s, as after a restore or recovery",
 				humanize.Duration(max(left, time.Minute))),
-			Advice: "no old records are deleted meanwhile, because the settings may be older than the records: " +
-				"check retention.ms, retention.bytes and cleanup.policy of every topic, then resume",
+			Advice: "no old records are deleted meanwhile, so the disks fill; restored settings may be out of date, and delete too much: " +
+				"check retention.ms, retention.bytes and cleanup.policy of every topic, then resume with this command",
 		}}
 	}
 	return nil

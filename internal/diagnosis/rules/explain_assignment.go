@@ -57,7 +57,7 @@ func (o *observer) observeUnowned() {
 			o.Group, namePartitions(unowned)),
 		Advice: "consumers notice added partitions only when they refresh their metadata (metadata.max.age.ms, 5 minutes " +
 			"by default); with auto.offset.reset=latest they then skip what was written until then; if none were added lately, " +
-			"check the assignor",
+			"check the consumers' partition.assignment.strategy, which divides the partitions among them",
 	})
 }
 
@@ -153,15 +153,16 @@ func (o *observer) observeBalance() {
 	fewest, most := slices.Min(counts), slices.Max(counts)
 	advice := "the assignor " + o.Protocol + " divides partitions only among the members that subscribe to their topic"
 	if o.Protocol == "range" {
-		advice = "the range assignor divides each topic on its own, and favors the same members each time; " +
-			"partition.assignment.strategy can select a round-robin or sticky one"
+		advice = "this needs no action unless the busiest members fall behind: the range assignor divides each topic on its own, " +
+			"and favors the same members each time; the consumers' partition.assignment.strategy can select a round-robin or sticky one"
 	}
 	switch {
 	case len(idle) > 0:
 		summary := fmt.Sprintf("group %s has %s without a partition", o.Group, humanize.Plural(len(idle), "idle member"))
 		if most == 1 && assigned == len(o.Partitions) {
 			summary += fmt.Sprintf(", because it has more members (%d) than partitions (%d)", len(o.Members), assigned)
-			advice = "one partition is read by one member; add partitions if the idle ones are meant to share the load"
+			advice = "one partition is read by one member; add partitions if the idle ones are meant to share the load; " +
+				"as spares, they do no harm"
 		}
 		o.add(Finding{Check: "idle-members", Summary: summary, Evidence: []string{someOf(idle)}, Advice: advice})
 	case most >= 2*fewest && most-fewest >= 2:

@@ -85,7 +85,7 @@ func (o *observer) observeCommits() {
 		unfetched := start.committedBytes - float64(fetched)
 		isNearEnd := 10*start.committed >= 9*start.stored
 		hasSkipped := start.isNew && isNearEnd && unfetched > start.committedBytes/4
-		sizes := fmt.Sprintf("it first joined %s ago and has fetched %s, but about %s lie below its commits",
+		sizes := fmt.Sprintf("it first joined %s ago and has fetched %s, but has marked about %s as read",
 			humanize.Duration(age), humanize.Bytes(fetched), humanize.Bytes(int64(start.committedBytes)))
 		getsNothing := !start.hasCommit && start.stored > 0 && fetched == 0 && age >= firstRecordsTime
 		switch {
@@ -94,8 +94,8 @@ func (o *observer) observeCommits() {
 				Check: "jumped-forward", leads: true, Evidence: []string{sizes},
 				Summary: fmt.Sprintf("group %s has committed past about %s of %s that it never fetched", o.Group,
 					humanize.Plural(int(float64(start.committed)*unfetched/start.committedBytes), "record"), topic),
-				Advice: "look for a reset-offsets command, a seek in the application, or another client that commits " +
-					"with this group.id; stele group reset-offsets --topic TOPIC:PARTITION moves the group back in one partition",
+				Advice: "look for a reset-offsets command, application code that jumps ahead with seek(), or another " +
+					"client that commits with this group.id; stele group reset-offsets --topic TOPIC:PARTITION moves the group back in one partition",
 			})
 		case hasSkipped:
 			o.add(Finding{
@@ -132,7 +132,7 @@ func (o *observer) adviceWithoutCommits() string {
 	})
 	switch {
 	case areRejected:
-		return effect + "it does send commits, but they are rejected"
+		return effect + "it does send commits, but they are rejected: the consumer's log says why"
 	case o.hasProblem(GroupRebalancing):
 		return effect + "end the rebalances first: a member cannot commit after it has left the group"
 	}

@@ -113,7 +113,8 @@ func (x *Explanation) remarkOnPartition(p *PartitionExplanation) {
 		}); requested != nil {
 			why = requested.Actor + " requested this election, which no setting prevents"
 		}
-		x.addRemark(e, fmt.Sprintf("stele partition history %s %d; %s", p.Topic, p.Partition, why),
+		x.addRemark(e, fmt.Sprintf("have the lost records written again; for the details, run stele partition history %s %d; %s",
+			p.Topic, p.Partition, why),
 			"%s: broker %d was elected though it was not in sync: any records from offset %d on are lost",
 			name, e.Node, events.Decode[events.UncleanElectionInfo](e).EndOffset)
 	}
@@ -179,7 +180,8 @@ func (x *Explanation) remarkOnDisks() {
 		// A forecast has had no effect on any group yet. Doctor reports it.
 		if seen[where] = true; e.Warning && e.Reason != events.DiskFilling {
 			x.addRemark(
-				e, "stele cluster log-dirs shows its state and disk usage; log.dir.reserve.bytes sets the space that is kept free",
+				e, "check that disk and its free space: stele cluster log-dirs shows its state and disk usage; log.dir.reserve.bytes "+
+					"sets the space that is kept free",
 				"%s: %s (%s)", where, e.Message, e.Cause)
 		}
 	}

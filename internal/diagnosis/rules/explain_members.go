@@ -13,7 +13,8 @@ import (
 // committed again.
 func (x *Explanation) remarkOnReset(p *PartitionExplanation, r Reset) {
 	why := p.truncationCause(r.Offset)
-	advice := "commit with leader epochs, so that consumers resume at the truncation offset instead of resetting"
+	advice := "commit with leader epochs, so that consumers resume at the truncation offset instead of resetting; current " +
+		"Java clients do so unless the application commits bare offsets"
 	if why == "" {
 		advice = "no event shows an unclean election, so the cause is unknown; if the log was truncated, " + advice
 	}

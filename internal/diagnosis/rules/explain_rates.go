@@ -39,7 +39,7 @@ func (o *observer) observeRates() {
 	case lag > 0 && total.hasBacklog() && total.WrittenLately < lowerRate*total.Committed:
 		left := saturate.Seconds(float64(lag) / (total.Committed - total.WrittenLately))
 		o.add(Finding{
-			Check: "catching-up", leads: true,
+			Check: "catching-up", leads: true, Advice: "wait; this needs no action",
 			Summary: fmt.Sprintf("group %s is %s behind, and will have caught up in about %s at these rates", o.Group,
 				humanize.Plural(int(lag), "record"), humanize.Duration(left)),
 			Evidence: []string{fmt.Sprintf("it committed %.1f records per second over the last %s, and %.1f were written lately",
@@ -49,6 +49,7 @@ func (o *observer) observeRates() {
 		o.add(Finding{
 			Check: "steady-lag", Evidence: []string{rates},
 			Summary: fmt.Sprintf("group %s commits about as fast as records are written, so its lag does not shrink", o.Group),
+			Advice:  "this needs no action if the delay is acceptable; otherwise add consumers (at most one per partition), or speed them up",
 		})
 	}
 }

@@ -129,7 +129,7 @@ func (o *observer) observeRequests() {
 func adviceOnHindrance(own []activity.Symptom) string {
 	for _, y := range own {
 		if y.Ongoing && slices.Contains([]string{"Fetch", "ShareFetch", "OffsetFetch", "ListOffsets", "TxnOffsetCommit"}, y.API) {
-			return "its " + whatHappens(&y) + ", which holds it back: resolve that first"
+			return "its " + whatHappens(&y) + ", which holds it back: resolve that first, with the help of `stele doctor`"
 		}
 	}
 	return ""

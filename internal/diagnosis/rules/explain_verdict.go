@@ -177,14 +177,16 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 		if p.Error != "" {
 			cause += " (" + p.Error + ")"
 		}
-		p.setFinding(FindingUnavailable, cause, fmt.Sprintf("stele topic describe %s shows its replicas", p.Topic))
+		p.setFinding(FindingUnavailable, cause, fmt.Sprintf("try again in a minute; if this stays, stele topic describe %s "+
+			"shows its replicas and its leader: check that this broker runs, and can be reached from here", p.Topic))
 	case p.Leader < 0:
 		cause := "no leader"
 		if p.Error != "" {
 			cause += " (" + p.Error + ")"
 		}
 		p.setFinding(FindingUnavailable, cause+": the partition cannot be read or written",
-			fmt.Sprintf("stele topic describe %s shows its replicas, and what the election waits for", p.Topic))
+			fmt.Sprintf("stele topic describe %s shows its replicas, and what the election waits for; start those of their "+
+				"brokers that are down", p.Topic))
 	case p.Ignored:
 		p.setFinding(FindingFine, "the group no longer reads this topic, or is declared not to commit in it", "")
 	case p.CommittedOffset < 0 && p.Lag > 0 && p.MemberID == "":
@@ -195,7 +197,8 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 	case p.CommittedOffset < 0:
 		p.setFinding(FindingNoCommit, "nothing is committed: consumers start according to auto.offset.reset", "")
 		if p.MemberID != "" {
-			p.Verdict = "assigned, and nothing is committed yet: after a restart the consumer applies auto.offset.reset again"
+			p.Verdict = "assigned, and nothing is committed yet: after a restart the consumer applies auto.offset.reset again, " +
+				"and so may repeat or skip records; this needs no action if it has only just started"
 		}
 	case p.CommittedEpoch >= 0 && p.CommittedEpoch == p.LeaderEpoch && p.ResolvedEpoch >= 0 && p.EpochEnd < p.CommittedOffset:
 		// A leader does not truncate within its epoch, so this log has never had that offset.
@@ -223,7 +226,8 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 	case p.CommittedOffset < p.LogStart:
 		p.setFinding(FindingBelowLogStart,
 			fmt.Sprintf("%s: the log starts at %d", p.deletedText(p.CommittedOffset, p.LogStart), p.LogStart),
-			fmt.Sprintf("with auto.offset.reset=earliest its consumers continue at %d; with latest they skip %s more",
+			fmt.Sprintf("write the deleted records again if they are needed, and check the consumers' setting: "+
+				"with auto.offset.reset=earliest its consumers continue at %d; with latest they skip %s more",
 				p.LogStart, humanize.Plural(int(outsideGaps(p.events, p.LogStart, p.HighWatermark)), "record")))
 		p.Verdict += p.deletionCause(p.CommittedOffset)
 		if p.MemberID != "" {

@@ -50,11 +50,11 @@ func (h *History) deletionOf(at kafka.TopicPartition, offset int64) deletion {
 func deletionAdvice(cause, topic string) string {
 	switch cause {
 	case events.ByDeleteRecords:
-		return "retention was not the cause: whoever sends DeleteRecords should delete only below the committed " +
-			"offsets of all groups, and ACLs can limit DELETE on " + topic
+		return "retention was not the cause: whoever sends DeleteRecords (as `stele topic trim` does) should be asked to " +
+			"delete only what all groups have read, and ACLs can limit DELETE on " + topic
 	case byUnknown:
 		return "what deleted them is unknown: check the retention of " + topic + ", and whether a client sends " +
-			"DeleteRecords"
+			"DeleteRecords, as `stele topic trim` does"
 	}
 	return fmt.Sprintf("raise %s of %s above what the longest downtime or lag of its consumers needs", cause, topic)
 }

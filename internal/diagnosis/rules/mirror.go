@@ -129,7 +129,8 @@ func (l mirrorLink) stalled(now time.Time) Finding {
 	f := Finding{
 		Check: MirrorStalled, Severity: Warning,
 		Summary: fmt.Sprintf("the link %s cannot copy from its source, so its lag is unknown", l.Name),
-		Advice:  "fix the cause, after which the link continues by itself; if the source is lost, promote the link with --force",
+		Advice: "fix the cause named above, after which the link continues by itself; if the source is lost, promote the link with " +
+			"--force (`stele mirror promote`), so that applications can write to this cluster",
 	}
 	isSilent := func(contactMs int64) bool { return contactMs < 0 || now.Sub(time.UnixMilli(contactMs)) > mirrorSilence }
 	// The source of a promoted link may be gone for good.
@@ -160,8 +161,8 @@ func (l mirrorLink) lagging() Finding {
 		Advice: "check the bandwidth to the source, and its quota for the link; a first copy needs no action",
 	}
 	if l.BytesPerSecond > 0 {
-		f.Advice = fmt.Sprintf("the link is throttled to %s/s; raise that with stele mirror update if the source gets more",
-			humanize.Bytes(l.BytesPerSecond))
+		f.Advice = fmt.Sprintf("the link is throttled to %s/s; raise that with stele mirror update --throttle RATE if the "+
+			"source gets more", humanize.Bytes(l.BytesPerSecond))
 	}
 	var records, longestMs int64
 	for _, t := range l.topics {
@@ -188,7 +189,8 @@ func (l mirrorLink) skipping() Finding {
 	f := Finding{
 		Check: MirrorIncomplete, Severity: Warning,
 		Summary: fmt.Sprintf("the link %s does not copy everything that it selects", l.Name),
-		Advice:  "remove the cause, or change the link's patterns with stele mirror update",
+		Advice: "what is listed above would be missing here after a failover: do what its line says; if it need not be copied, " +
+			"change the link's patterns with stele mirror update --topics or --groups",
 	}
 	if l.Sync != nil {
 		for _, problem := range l.Sync.Problems {
@@ -241,7 +243,8 @@ func (s *Snapshot) mirrorNotes() (notes []string) {
 		}
 		if len(kept) > 0 {
 			notes = append(notes, fmt.Sprintf("the source of the link %s has deleted %s; the read-only copies stay until "+
-				"you delete them", link.Name, humanize.FirstNames(kept, ", ", 3)))
+				"you delete them: keep them if you need the records, or run `stele topic delete`",
+				link.Name, humanize.FirstNames(kept, ", ", 3)))
 		}
 		mirrored := slices.DeleteFunc(link.topics, func(t mirror.MirroredTopic) bool { return t.Promotion != nil || t.Kept() })
 		isUnknown := func(t mirror.MirroredTopic) bool { return t.LagRecords < 0 }
@@ -250,14 +253,16 @@ func (s *Snapshot) mirrorNotes() (notes []string) {
 		}
 		notes = append(notes, link.pointNotes()...)
 		if slices.ContainsFunc(mirrored, isUnknown) {
-			notes = append(notes, fmt.Sprintf("the lag of the link %s is unknown at present", link.Name))
+			notes = append(notes, fmt.Sprintf("the lag of the link %s is unknown at present; if that lasts, "+
+				"`stele mirror status` shows why", link.Name))
 			continue
 		}
 		var records, longestMs int64
 		for _, t := range mirrored {
 			records, longestMs = records+t.LagRecords, max(longestMs, t.LagMs)
 		}
-		notes = append(notes, fmt.Sprintf("the link %s mirrors %s, and is %s behind its source", link.Name,
+		notes = append(notes, fmt.Sprintf("the link %s mirrors %s, and is %s behind its source; a small lag is "+
+			"normal, and needs no action", link.Name,
 			humanize.Plural(len(mirrored), "topic"), describeLag(records, longestMs)))
 	}
 	return notes

@@ -12,7 +12,8 @@ func (l mirrorLink) impairedPoint() Finding {
 		Check: MirrorPointImpaired, Severity: Warning, Evidence: l.Point.Impairments(),
 		Summary: fmt.Sprintf("the link %s has no current restore point for all its topics, so a forced promotion would "+
 			"lose more, or make applications repeat input", l.Name),
-		Advice: "fix the cause, after which the link completes points again by itself; a first copy needs no action",
+		Advice: "a restore point is the consistent state at which this cluster takes over if the source is lost; fix the cause " +
+			"named above, after which the link completes points again by itself; a first copy needs no action",
 	}
 }
 
@@ -36,5 +37,7 @@ func (l mirrorLink) pointNotes() []string {
 	if l.Point == nil || l.Point.Time < 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("the restore point of the link %s is %s old", l.Name, humanize.Millis(l.Point.AgeMs))}
+	return []string{fmt.Sprintf("the restore point of the link %s is %s old: if the source were lost now, this "+
+		"cluster could take over from that moment; some seconds are normal, and need no action",
+		l.Name, humanize.Millis(l.Point.AgeMs))}
 }

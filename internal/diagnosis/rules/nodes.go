@@ -239,8 +239,8 @@ func (s *Snapshot) checkBrokers() (found []Finding) {
 				f.Evidence = []string{"no contact with the controller for " + humanize.Millis(b.Status.MetadataLagMs)}
 				f.Evidence = append(f.Evidence, unreachableControllers(b.Status)...)
 			}
-			f.Advice = "wait if it is starting or stopping; otherwise check its /readyz, its log and its connection " +
-				"to the controllers"
+			f.Advice = "wait if it is starting or stopping; otherwise check its /readyz (`stele ready` on its machine), its log " +
+				"and its connection to the controllers"
 			if isolated(b.Status) && len(unreachableControllers(b.Status)) > 0 {
 				f.Advice = "check that those controllers run, and the firewall and the routes from this broker to their ports"
 			}
@@ -296,7 +296,7 @@ func (s *Snapshot) checkBrokers() (found []Finding) {
 				"rejected the connection, or whether its listener expects TLS or SASL"
 		}
 		if b.Fenced {
-			f.Evidence = append(f.Evidence, "the cluster does not use it at present (it is fenced)")
+			f.Evidence = append(f.Evidence, "the cluster does not use it at present")
 			f.Severity = s.impact(id)
 		}
 		if s.Quorum != nil && slices.Contains(s.votersDown(), id) {
@@ -351,7 +351,8 @@ func (s *Snapshot) checkVoters() (found []Finding) {
 		f := Finding{
 			Check: NoVote, Severity: Warning, Nodes: []int32{id}, Evidence: []string{s.quorumMargin()},
 			Summary: fmt.Sprintf("the controller of node %d is running, but has no vote, so it cannot stand in for a failed one", id),
-			Advice:  "add it to the voters", Fix: "stele quorum add " + humanize.ShellQuote(b.Status.WithoutVote),
+			Advice:  "add it to the voters, the controllers that run the cluster by majority, with this command",
+			Fix:     "stele quorum add " + humanize.ShellQuote(b.Status.WithoutVote),
 		}
 		if s.isVoter(id) {
 			f.Evidence = append(f.Evidence, "the voter with its node id has another metadata directory")
@@ -366,8 +367,8 @@ func (s *Snapshot) checkVoters() (found []Finding) {
 		found = append(found, Finding{
 			Check: VoterDown, Severity: Warning, Nodes: []int32{id}, Evidence: []string{s.quorumMargin()},
 			Summary: fmt.Sprintf("the controller of node %d is down or behind", id),
-			Advice: fmt.Sprintf("start it; if it is running, its /readyz says why it does not vote; if it will not "+
-				"return, run `stele quorum remove %d`", id),
+			Advice: fmt.Sprintf("start it; if it is running, its /readyz says why it does not vote (`stele ready` on its "+
+				"machine shows that); if it will not return, run `stele quorum remove %d`", id),
 		})
 	}
 	return found

@@ -64,10 +64,11 @@ func (s *Snapshot) networkNotes() []string {
 	var betweenBrokers, toClients []string
 	for _, b := range s.brokersWithClients() {
 		for _, n := range b.Status.Clients.PoorNetworks {
+			note := describeNetwork(b.Broker.Broker, n) + "; if this lasts or requests are slow, have that network checked"
 			if n.Broker >= 0 {
-				betweenBrokers = append(betweenBrokers, describeNetwork(b.Broker.Broker, n))
+				betweenBrokers = append(betweenBrokers, note)
 			} else {
-				toClients = append(toClients, describeNetwork(b.Broker.Broker, n))
+				toClients = append(toClients, note)
 			}
 		}
 	}
@@ -253,7 +254,7 @@ func (s *Snapshot) checkUncleanElections() []Finding {
 		Check: UncleanElection, Severity: Warning, Fix: "stele events --kind unclean-election,truncation",
 		Advice: "write any lost records again, and check the consumers that had read them; with " +
 			"unclean.leader.election.enable=false a partition waits for an in-sync replica instead; " +
-			"`stele discarded purge` ends this finding",
+			"this finding ends by itself within an hour",
 	}
 	byPartition := map[kafka.TopicPartition][]*events.Event{}
 	for _, e := range s.Recent {

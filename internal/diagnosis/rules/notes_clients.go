@@ -73,7 +73,8 @@ func (s *Snapshot) longestPause(id int32) time.Duration {
 func (s *Snapshot) pauseNotes() (notes []string) {
 	for _, b := range s.Brokers {
 		if pause := s.longestPause(b.Broker.Broker); pause > 0 {
-			notes = append(notes, fmt.Sprintf("the process of broker %d was paused for up to %s at a time in the last minutes",
+			notes = append(notes, fmt.Sprintf("the process of broker %d was paused for up to %s at a time in the last minutes; if that "+
+				"repeats, check its machine for swapping or a CPU limit",
 				b.Broker.Broker,
 				humanize.Duration(pause)))
 		}

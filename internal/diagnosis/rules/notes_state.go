@@ -67,8 +67,8 @@ func (s *Snapshot) reassignmentNotes() []string {
 		return []string{fmt.Sprintf("the reassignment of %s cannot finish while its target, %s, is down; "+
 			"`stele partition reassign cancel` ends it", moving, admin.NameBrokers(down))}
 	}
-	notes := []string{fmt.Sprintf("a reassignment is copying %s to %s, which takes disk and network bandwidth", moving,
-		admin.NameBrokers(targets))}
+	notes := []string{fmt.Sprintf("a reassignment is copying %s to %s, which takes disk and network bandwidth; this needs "+
+		"no action while it makes progress", moving, admin.NameBrokers(targets))}
 	_, moved, _ := s.throttledReplicas()
 	for t, partitions := range moved {
 		if left := s.bytesToCopy(partitions); left > 0 && t.rate > 0 {
@@ -99,7 +99,7 @@ func (s *Snapshot) clockNotes() (notes []string) {
 			continue
 		}
 		notes = append(notes, fmt.Sprintf("the clock of broker %d is %s that of this machine; retention, timestamps and "+
-			"certificates depend on it", b.Broker.Broker, describeClockError(ahead)))
+			"certificates depend on it, so check the time service (NTP) of both machines", b.Broker.Broker, describeClockError(ahead)))
 	}
 	return notes
 }
@@ -188,13 +188,14 @@ func (s *Snapshot) settingNotes() (notes []string) {
 			}
 		}
 		for _, value := range slices.Sorted(maps.Keys(byValue)) {
-			notes = append(notes, fmt.Sprintf("%s is %s for %s: %s", risky.name, config.ReadableValue(risky.name, value),
-				topicList(byValue[value]), risky.effect))
+			notes = append(notes, fmt.Sprintf("%s is %s for %s: %s; if that is not intended, "+
+				"`stele config set --topic TOPIC --delete %s` removes a topic's own value",
+				risky.name, config.ReadableValue(risky.name, value), topicList(byValue[value]), risky.effect, risky.name))
 		}
 	}
 	for _, risky := range riskyBrokerSettings {
 		if brokers := s.brokersWhere(risky.name, risky.applies); brokers != nil {
-			notes = append(notes, fmt.Sprintf("%s is %s on %s: %s", risky.name,
+			notes = append(notes, fmt.Sprintf("%s is %s on %s: %s; if that is not intended, remove the setting there", risky.name,
 				config.ReadableValue(risky.name, s.brokerSetting(brokers[0], risky.name)),
 				admin.NameBrokers(brokers), risky.effect))
 		}
@@ -266,7 +267,8 @@ func (s *Snapshot) differingSettings() (notes []string) {
 			parts = append(parts, fmt.Sprintf("%s on %s", value, admin.NameBrokers(byValue[value])))
 		}
 		if len(parts) > 1 {
-			notes = append(notes, fmt.Sprintf("the brokers disagree on %s: it is %s", name, strings.Join(parts, ", and ")))
+			notes = append(notes, fmt.Sprintf("the brokers disagree on %s: it is %s; unless that is intended, give them all "+
+				"the same value", name, strings.Join(parts, ", and ")))
 		}
 	}
 	return notes
@@ -280,7 +282,8 @@ func (s *Snapshot) checkInternalRetention() (found []Finding) {
 			found = append(found, Finding{
 				Check: WeakInternalTopic, Severity: Warning, subject: topic,
 				Summary: fmt.Sprintf("cleanup.policy of %s is %q instead of compact, so its coordinators can lose their state", topic, policy),
-				Advice:  "restore the policy", Fix: "stele config set --topic=" + topic + " cleanup.policy=compact --force",
+				Advice:  "restore the policy with this command, or groups and transactions can lose their saved positions",
+				Fix:     "stele config set --topic=" + topic + " cleanup.policy=compact --force",
 			})
 		}
 	}

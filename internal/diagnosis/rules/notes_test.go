@@ -43,7 +43,8 @@ func TestNotesStateFactsAndAreNoFindings(t *testing.T) {
 	s.health(1).PoorNetworks = []activity.PoorNetwork{{Peer: activity.Peer{Broker: 2}, LossySeconds: 20}}
 	report := s.Diagnose()
 	want := []string{
-		"the network between broker 1 and broker 2 has lost packets in 20 of the last 30 seconds",
+		"the network between broker 1 and broker 2 has lost packets in 20 of the last 30 seconds; " +
+			"if this lasts or requests are slow, have that network checked",
 		"1m ago, topic t, topic u: retention.ms was changed from its default to 1s, by client ops at 10.0.0.9",
 	}
 	if len(report.Findings) != 0 || !slices.Equal(Summaries(report.Notes), want) {

@@ -74,7 +74,7 @@ func (s *Snapshot) trafficNotes() []string {
 					changeOfRecords(client.Earlier, client.Recent))
 			}
 		}
-		notes = append(notes, line)
+		notes = append(notes, line+"; this needs no action if you expect it")
 	}
 	return notes
 }
@@ -165,7 +165,8 @@ func (s *Snapshot) busiestBroker() []string {
 	if len(s.Brokers) < 2 || most < heavyTraffic/10 || most < shiftFactor*meanOfOthers {
 		return nil
 	}
-	return []string{fmt.Sprintf("broker %d serves %.0f%% of all clients' traffic (%s); its busiest topic is %s", busiest,
+	return []string{fmt.Sprintf("broker %d serves %.0f%% of all clients' traffic (%s); its busiest topic is %s; this needs no "+
+		"action unless that broker is slow, and then the topic needs more partitions or more varied keys", busiest,
 		100*most/total, perSecond(most), topic)}
 }
 
@@ -191,7 +192,8 @@ func (s *Snapshot) producersWithoutReplication(topics []string) (lines []string)
 		for _, c := range flow.Clients {
 			if c.Recent.UnreplicatedBatches > 0 && slices.Contains(topics, flow.Topic) {
 				lines = append(lines, fmt.Sprintf("%s writes to %s with acks=0 or acks=1 instead of acks=all, so any of its "+
-					"records among these are lost without an error", clientName(c.Client), flow.Topic))
+					"records among these are lost without an error; set acks=all in that client to prevent this",
+					clientName(c.Client), flow.Topic))
 			}
 		}
 	}

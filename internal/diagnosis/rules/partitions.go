@@ -192,7 +192,8 @@ func (s *Snapshot) checkStop() (found []Finding) {
 				evidence = append(evidence, fmt.Sprintf("the controller of node %d is down or behind", id))
 			}
 			unsafe(fmt.Sprintf("without node %d the quorum would have no majority", node),
-				"first start the other voters, or add some with `stele quorum add`", evidence, nil)
+				"do not stop it yet, or too few controllers remain to run the cluster: first start the other voters, or add "+
+					"some with `stele quorum add`", evidence, nil)
 		}
 	}
 	var last, needed []kafka.TopicPartition

@@ -87,11 +87,12 @@ func (s *Snapshot) voterRisk() []Finding {
 	voters := s.voters()
 	f := Finding{
 		Check: TooFewVoters, Nodes: voters,
-		Advice: "run three nodes with the controller role, and make each a voter; " + howToGrow,
+		Advice: "run three nodes with the controller role, and make each a voter with `stele quorum add`; " + howToGrow,
 	}
 	switch {
 	case len(voters) == 2:
-		f.Summary = "the quorum has two voters and needs both, so no leader can be elected while either is down"
+		f.Summary = "the quorum has two voters and needs both, so no leader can be elected while either is down: with one of these " +
+			"two controllers down, the cluster cannot replace a failed broker"
 	case len(voters) == 1 && len(s.Brokers) > 1: // nodeLossRisk reports a single node
 		f.Summary = fmt.Sprintf("node %d is the only voter, so no leader can be elected while it is down", voters[0])
 	default:
@@ -158,7 +159,8 @@ func (s *Snapshot) nodeLossRisk() []Finding {
 	switch {
 	case len(s.Brokers) < redundancy:
 	case len(needReplicas) == 0:
-		f.Advice = "give each topic more replicas than its min.insync.replicas, usually 3 and 2"
+		f.Advice = "give each topic more replicas than its min.insync.replicas, usually 3 and 2: add replicas with " +
+			"`stele topic alter TOPIC --replication-factor 3`, or lower the setting with `stele config set`"
 	default:
 		f.Advice = "check that default.replication.factor is 3 for future topics, and give the existing ones three replicas, " +
 			"and then min.insync.replicas=2"
@@ -187,7 +189,8 @@ func (s *Snapshot) rackLossRisk() []Finding {
 		voters := s.voters()
 		stopsQuorum := losesTooMany(voters, (len(voters)-1)/2)
 		if stopsQuorum {
-			f.Evidence = append(f.Evidence, fmt.Sprintf("without rack %s, the voters have no majority", rack))
+			f.Evidence = append(f.Evidence, fmt.Sprintf("without rack %s, the voters have no majority: too few controllers "+
+				"remain to run the cluster", rack))
 		}
 		topics := s.topicsAtRisk(&f, func(p PartitionState) bool { return losesTooMany(p.Replicas, s.spareReplicas(p)) })
 		if len(topics) > 0 {
@@ -200,9 +203,10 @@ func (s *Snapshot) rackLossRisk() []Finding {
 		}
 	}
 	f.Summary = fmt.Sprintf("the loss of rack %s would stop writes", humanize.FirstNames(fatal, " or ", maxEvidence))
-	f.Advice = "keep each voter in another rack, and spread the replicas with `stele partition reassign plan --balance`"
+	f.Advice = "keep each voting controller in another rack, and spread the replicas with `stele partition reassign plan --balance`"
 	if len(racks) < redundancy {
-		f.Advice = fmt.Sprintf("the brokers are in %s: spread them and the voters over three, and set broker.rack accordingly",
+		f.Advice = fmt.Sprintf("the brokers are in %s: spread them and the controllers over three (racks or "+
+			"availability zones), and set broker.rack on each node to the name of its own",
 			humanize.Plural(len(racks), "rack"))
 	}
 	return f.ifAnyNode()

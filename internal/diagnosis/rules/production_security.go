@@ -60,8 +60,8 @@ func (s *Snapshot) isForDevelopment() bool {
 var securityRiskTexts = []Finding{
 	{
 		Check: OpenListener, Summary: "other hosts can connect without logging in",
-		Advice: "move the clients and the nodes to SASL_SSL listeners, and then remove these; docs/how-to/secure.md does " +
-			"that without downtime",
+		Advice: "move the clients and the nodes to SASL_SSL listeners (ports that require a login and encrypt), and " +
+			"then remove these; docs/how-to/secure.md does that without downtime",
 	},
 	{
 		Check: AnonymousSuperUser, Summary: "a client that does not log in may do everything",
@@ -70,7 +70,8 @@ var securityRiskTexts = []Finding{
 	},
 	{
 		Check: NoAuthorizer, Summary: "every user who can log in may do everything, because no ACL is enforced",
-		Advice: "turn on the authorizer and give each application its ACLs; docs/how-to/secure.md has the steps",
+		Advice: "turn on the authorizer and give each application its ACLs (permissions) with `stele acl add`; the setting is " +
+			"authorizer.class.name=" + config.StandardAuthorizer + " on every node; docs/how-to/secure.md has the steps",
 	},
 	{
 		Check: OpenWithoutACL, Summary: "every user may use and delete the topics and groups that have no ACL",
@@ -79,7 +80,8 @@ var securityRiskTexts = []Finding{
 	},
 	{
 		Check: UnencryptedListener, Summary: "logins and records cross the network without encryption",
-		Advice: "move the clients and the nodes to SASL_SSL listeners; docs/how-to/secure.md does that without downtime",
+		Advice: "move the clients and the nodes to SASL_SSL listeners (ports that require a login and encrypt); " +
+			"docs/how-to/secure.md does that without downtime",
 	},
 }
 

@@ -169,7 +169,9 @@ func (s *Snapshot) checkBlockedMoves() []Finding {
 	needed := []extension.MoveReason{
 		extension.MoveForDrain, extension.MoveForDeadBroker, extension.MoveForDisk, extension.MoveByRequest,
 	}
-	f := Finding{Check: MovesBlocked, Severity: Warning, Advice: "remove those obstacles", Fix: "stele balancer status"}
+	f := Finding{Check: MovesBlocked, Severity: Warning, Fix: "stele balancer status"}
+	f.Advice = "remove those obstacles, usually by starting or adding a broker, or by adding disk space; the moves then continue " +
+		"by themselves"
 	partitions, requested := 0, 0
 	for _, blocked := range s.Balancer.Blocked {
 		if !slices.Contains(needed, blocked.Reason) {
@@ -209,7 +211,8 @@ func (s *Snapshot) serviceNotes() (notes []string) {
 			notes = append(notes, fmt.Sprintf("broker %d has been in maintenance for %s; `stele broker resume %[1]d` ends that",
 				id, lasted))
 		case b.Mode == extension.Draining:
-			notes = append(notes, fmt.Sprintf("broker %d has been draining for %s, and has %s left", id, lasted,
+			notes = append(notes, fmt.Sprintf("broker %d has been draining for %s, and has %s left to move to other "+
+				"brokers; wait until it has none", id, lasted,
 				humanize.Plural(s.replicasOn(id), "replica")))
 		}
 	}
@@ -217,8 +220,8 @@ func (s *Snapshot) serviceNotes() (notes []string) {
 		notes = append(notes, "the balancer is paused, so it repairs nothing; `stele balancer resume` continues it")
 	}
 	if s.isBalancing() && s.ownMoves() > 0 {
-		notes = append(notes, fmt.Sprintf("the balancer has %s to make (%s); `stele balancer status` shows why",
-			humanize.Plural(s.ownMoves(), "move"), s.Balancer.Remaining()))
+		notes = append(notes, fmt.Sprintf("the balancer has %s to make (%s); `stele balancer status` shows why; this "+
+			"needs no action", humanize.Plural(s.ownMoves(), "move"), s.Balancer.Remaining()))
 	}
 	return notes
 }

@@ -45,7 +45,7 @@ func (s *Snapshot) checkInterruptions() (found []Finding) {
 				Summary:  fmt.Sprintf("broker %d keeps crashing", id),
 				Evidence: []string{"it has started without a preceding clean shutdown " + howOften(crashes)},
 				Advice: fmt.Sprintf("find the cause on %s: the end of its log before each start, the kernel's log for "+
-					"the OOM killer, or a liveness probe; move no leaders to it until then", b.Host),
+					"the OOM killer (out of memory), or a failing liveness probe; move no leaders to it until then", b.Host),
 			})
 		}
 		if fencings := s.interruptions(id, false); len(fencings) >= extension.CrashLoopCount {

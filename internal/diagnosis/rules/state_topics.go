@@ -29,7 +29,7 @@ func (s *Snapshot) checkStateMinISR() (found []Finding) {
 			Check: WeakInternalTopic, Severity: Warning,
 			Summary:  fmt.Sprintf("one failure can lose the latest changes in %s: it has %d replicas, but min.insync.replicas=1", t.name, t.factor()),
 			Evidence: []string{"its coordinator can acknowledge a change that only one broker has"},
-			Advice:   fmt.Sprintf("raise the minimum, or set %s=1 on the brokers if it is meant", setting.Name()),
+			Advice:   fmt.Sprintf("raise the minimum with this command, or set %s=1 on the brokers if it is meant", setting.Name()),
 			Fix:      fmt.Sprintf("stele config set --topic %s min.insync.replicas=2", t.name),
 		})
 	}

@@ -372,7 +372,8 @@ func dynamicSetting(name string, clusterWide bool) (*config.Def, error) {
 		return nil, describe(kerr.InvalidConfig, "Unknown broker config name: %s", name)
 	case def.Scope == config.ReadOnly:
 		return nil, describe(kerr.InvalidRequest,
-			"Cannot update these configs dynamically: %s is read-only and needs a restart of the broker", name)
+			"Cannot update these configs dynamically: %s is read-only and needs a restart of the broker; change it in the "+
+				"broker's properties file", name)
 	case def.Scope == config.PerBroker && clusterWide:
 		return nil, describe(kerr.InvalidRequest,
 			"Cannot update these configs at default cluster level, broker id must be specified: %s", name)
