@@ -162,12 +162,17 @@ func TestASegmentThatCompactionHasDroppedBeforeAGapIsNoDamageEvenIfTheInventoryC
 	x := withKeys(t, "abzzccdze", inOneEpoch).close()
 	expect(t, "damage after Kafka has stopped", x.reopenWithout(-1, 6, 4), "")
 	p := x.probed()
-	x.cfg.SegmentBytes = 1 << 20 // so that the first two segments become one
+	x.cfg.SegmentBytes = 400 // so that only the first two segments become one
 	x.open(func(o *Options) {
 		o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark, o.CleanedTo = true, 0, 9, 9, 0
 	})
-	p.before("create "+extension.FileInventory, func() error { return syscall.ENOSPC })
+	p.interrupt = func(operation string) error {
+		if strings.HasPrefix(operation, "create "+extension.FileInventory) {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
 	x.mustPass()
-	x.open(func(o *Options) { o.LogStart, o.RecoveryPoint, o.HighWatermark, o.CleanedTo = 0, 9, 9, 8 })
+	x.open(func(o *Options) { o.LogStart, o.RecoveryPoint, o.HighWatermark, o.CleanedTo = 0, 9, 9, 0 })
 	expect(t, "the damage after a crash", len(x.log.Damaged()), 0)
 }
