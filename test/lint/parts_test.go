@@ -123,7 +123,9 @@ func TestThePartsLeaveNoPackageOut(t *testing.T) {
 	// The soak repeats two simulators with more seeds. test/lint starts no goroutine that could race, and the
 	// detector would change the allocations that test/e2e/costs counts.
 	underRace := slices.Compact(slices.Sorted(slices.Values(testedPackages(t, `^(soak-)?race-`))))
-	isExempt := func(path string) bool { return strings.HasSuffix(path, "test/lint") || strings.HasSuffix(path, "test/e2e/costs") }
+	isExempt := func(path string) bool {
+		return strings.HasSuffix(path, "test/lint") || strings.HasSuffix(path, "test/e2e/costs")
+	}
 	expectEachOnce(t, "the race detector", underRace, slices.DeleteFunc(all, isExempt))
 }
 
