@@ -114,10 +114,8 @@ func (m *Manager) measureSpeed(ctx context.Context, sample []sampledChunk) (spee
 	var bytes int64
 	began := time.Now()
 	load := func(ctx context.Context, c sampledChunk) (int64, error) {
-		// A restore is throttled too, so the limit belongs in the estimate.
-		if err := m.awaitFetchQuota(ctx, c.requestSize()); err != nil {
-			return 0, err
-		}
+		// The sample is exempt from Settings.FetchRate. It would use up the quota of consumers, and a low limit would hold up the
+		// check of the contents, which runs after it.
 		return c.Size, download(ctx, c, c.requestSize())
 	}
 	err = inOrderByWeight(ctx, sample, maxDownloads*requestsAhead, sampledChunk.weight, load, func(_ sampledChunk, size int64) error {

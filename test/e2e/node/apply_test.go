@@ -48,7 +48,7 @@ func TestBrokersThatStartApartApplyTheSameFile(t *testing.T) {
 
 	nodes[0].Kill()
 	another := applyAtStart(t, "topics: {orders: {partitions: 4}, refunds: {replicas: 3}}")
-	for _, args := range [][]string{{"apply", path, "--check"}, {"apply", another}} {
+	for _, args := range [][]string{{"apply", path, "--check"}, {"apply", another, "--yes"}} {
 		cmd := exec.CommandContext(t.Context(), harness.MustBinary(t), append(args, "-b", nodes[0].Addr+","+nodes[1].Addr)...)
 		if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), " matches ") {
 			t.Errorf("%v with one node down: want a match, got %v:\n%s", args, err, out)
