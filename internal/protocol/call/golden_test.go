@@ -5,8 +5,8 @@ import (
 	"encoding"
 	"encoding/json"
 	"fmt"
+	"github.com/stelelog/stele/test/harness/frozen"
 	"maps"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -57,7 +57,6 @@ func membersOf(t reflect.Type, enclosing []reflect.Type) map[string]any {
 
 // test/compat/golden checks that the file keeps everything that a release has had.
 func TestCallsMatchTheirGoldenShapes(t *testing.T) {
-	const path = "testdata/golden.txt"
 	var want []byte
 	for _, spec := range All() {
 		shape, err := json.Marshal(map[string]any{
@@ -68,16 +67,5 @@ func TestCallsMatchTheirGoldenShapes(t *testing.T) {
 		}
 		want = fmt.Appendf(want, "call %s: %s\n", spec.Name, shape)
 	}
-	if *update {
-		if err := os.WriteFile(path, want, 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	stored, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if string(stored) != string(want) {
-		t.Errorf("%s differs from the table. Only additions are allowed. After one, run: go test ./internal/protocol/call -update", path)
-	}
+	frozen.Expect(t, string(want), *update)
 }

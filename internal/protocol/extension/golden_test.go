@@ -5,16 +5,15 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"reflect"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/schema"
 	"github.com/stelelog/stele/internal/telemetry/activity"
+	"github.com/stelelog/stele/test/harness/frozen"
 )
 
 var update = flag.Bool("update", false, "rewrite testdata/golden.txt and the reference page")
@@ -37,42 +36,6 @@ func wantFile(t *testing.T, path, text, advice string) {
 	}
 }
 
-// populate sets every field of v to a value that is not zero, so that no member is omitted from its JSON.
-func populate(v reflect.Value) {
-	switch v.Kind() {
-	case reflect.Bool:
-		v.SetBool(true)
-	case reflect.String:
-		v.SetString("a")
-	case reflect.Int, reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
-		v.SetInt(1)
-	case reflect.Uint8:
-		v.SetUint(1)
-	case reflect.Pointer:
-		v.Set(reflect.New(v.Type().Elem()))
-		populate(v.Elem())
-	case reflect.Slice:
-		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
-		populate(v.Index(0))
-	case reflect.Array:
-		populate(v.Index(0))
-	case reflect.Map:
-		element := reflect.New(v.Type().Elem()).Elem()
-		populate(element)
-		v.Set(reflect.MakeMap(v.Type()))
-		key := reflect.New(v.Type().Key()).Elem()
-		populate(key)
-		v.SetMapIndex(key, element)
-	case reflect.Struct:
-		if v.Type() == reflect.TypeFor[time.Time]() {
-			return
-		}
-		for i := range v.NumField() {
-			populate(v.Field(i))
-		}
-	}
-}
-
 func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 	var golden strings.Builder
 	add := func(name string, tags *kmsg.Tags) { fmt.Fprintf(&golden, "%s: %x\n", name, tags.AppendEach(nil)) }
@@ -84,13 +47,18 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 	for _, value := range []any{
 		new(HeartbeatReport), new(ForwardOutcome), new(transactionClient), new(PingReply),
 	} {
-		populate(reflect.ValueOf(value).Elem())
+		frozen.Populate(value)
 		// Without the tagged fields that were added later, a message must have the bytes that 0.1.0 has recorded.
 		if report, isReport := value.(*HeartbeatReport); isReport {
 			fmt.Fprintf(&golden, "log report with a gap: %x\n", schema.Append(nil, &report.Logs[0], 0))
 			report.Logs[0].Gap = 0
 		}
 		fmt.Fprintf(&golden, "%T: %x\n", value, schema.Append(nil, value, 0))
+	}
+
+	for _, message := range []interface{ AppendTo([]byte) []byte }{new(QuorumPeerRequest), new(QuorumPeerResponse)} {
+		frozen.Populate(message)
+		fmt.Fprintf(&golden, "%T: %x\n", message, message.AppendTo(nil))
 	}
 
 	// Distinct values, so that the bytes also show the order of the fields.
@@ -151,7 +119,7 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 		new(SourcePointQuery), new(SourcePoint), new(SourcePointStep), new(SourcePointPart), new(StoredPointStep),
 		new(StoredPointState), new(ForcedPromotionQuery), new(ForcedPromotionPlan),
 	} {
-		populate(reflect.ValueOf(value).Elem())
+		frozen.Populate(value)
 		encoded, err := json.Marshal(value)
 		if err != nil {
 			t.Fatal(err)
@@ -164,8 +132,7 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 	for _, f := range Files() {
 		fmt.Fprintf(&golden, "file %s\n", f.Name)
 	}
-	wantFile(t, "testdata/golden.txt", golden.String(),
-		"Older nodes depend on these bytes, so only additions are allowed. After one, run")
+	frozen.Expect(t, golden.String(), *update)
 }
 
 func TestNoTwoFieldsOfAMessageShareANumber(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/schema"
+	"github.com/stelelog/stele/test/harness/frozen"
 )
 
 func readHeartbeat(value []byte) (HeartbeatReport, error) {
@@ -55,7 +56,7 @@ func TestFullestHeartbeatReportIsAccepted(t *testing.T) {
 
 func TestHeartbeatReportOfALaterReleaseIsAccepted(t *testing.T) {
 	var want HeartbeatReport
-	populate(reflect.ValueOf(&want).Elem())
+	frozen.Populate(&want)
 	value := schema.Append(nil, &want, 0)
 	value = append(value[:len(value)-1], 1, 99, 2, 0xab, 0xcd) // one tagged field: number 99, with two bytes
 	if got, err := readHeartbeat(value); err != nil || !reflect.DeepEqual(got, want) {

@@ -356,11 +356,16 @@ func awaitMarkers(ctx context.Context, t *testing.T, n *node, topic string) {
 	read(ctx, t, n, topic, committedOffset, committedOffset+1)
 }
 
+// removeEmptyFiles removes the files of a stopped node that have no content to keep. The reserve is also large.
+func removeEmptyFiles(dir string) {
+	os.Remove(filepath.Join(dir, ".lock"))
+	os.Remove(filepath.Join(dir, extension.FileReserve))
+}
+
 // keepDirectory copies a stopped node's directory and its expected state to target.
 func keepDirectory(t *testing.T, dir, target string, s state) {
 	t.Helper()
-	os.Remove(filepath.Join(dir, ".lock"))
-	os.Remove(filepath.Join(dir, extension.FileReserve)) // large, and without content
+	removeEmptyFiles(dir)
 	if err := os.CopyFS(filepath.Join(target, "data"), os.DirFS(dir)); err != nil {
 		t.Fatal(err)
 	}

@@ -9,13 +9,13 @@ import (
 	"testing"
 )
 
-// currentMessages returns one line for each private encoding, tag, file and call. The tests of the two packages keep their
+// currentMessages returns one line for each private encoding, tag, file and call. The tests of these packages keep their
 // files equal to the code.
 func currentMessages(t *testing.T) string {
 	t.Helper()
 	var all strings.Builder
-	for _, name := range []string{"extension", "call"} {
-		text, err := os.ReadFile(filepath.Join("../../../internal/protocol", name, "testdata/golden.txt"))
+	for _, name := range []string{"protocol/extension", "protocol/call", "metadata", "coordinator/share", "control/election"} {
+		text, err := os.ReadFile(filepath.Join("../../../internal", name, "testdata/golden.txt"))
 		if err != nil || len(text) == 0 {
 			t.Fatalf("want the golden file of package %s, got %d bytes and %v", name, len(text), err)
 		}
