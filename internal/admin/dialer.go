@@ -178,9 +178,8 @@ func (d *Dialer) Explain(err error) error {
 	for addr, cause := range d.failed {
 		switch {
 		case slices.Contains(d.Bootstrap, addr) && !bootstrapped:
-			return fmt.Errorf(
-				"no broker is reachable at %s (%s): start one with `stele serve`, or set --bootstrap-server",
-				strings.Join(d.Bootstrap, ","), describeDialError(cause))
+			return fmt.Errorf("no broker is reachable at %s (%s): %s",
+				strings.Join(d.Bootstrap, ","), describeDialError(cause), adviseOnUnreachable(addr))
 		case !slices.Contains(d.Bootstrap, addr) && errors.Is(cause, syscall.ECONNREFUSED):
 			// In a cluster, a stopped broker is more likely than a wrong advertised address.
 			return withDiagnosis(err, "the broker at %s told clients to connect to %s, where nothing listens (%s): start that broker; if it runs, set advertised.listeners on it to an address that clients can reach",
@@ -200,6 +199,16 @@ func (d *Dialer) Explain(err error) error {
 			"%w: no controller is active; a majority of the voters must be running: check their /readyz and logs", err)
 	}
 	return withoutGuess(err)
+}
+
+// adviseOnUnreachable says what to do about a bootstrap server that accepts no connection.
+func adviseOnUnreachable(address string) string {
+	host, _, _ := net.SplitHostPort(address)
+	if host == "localhost" || net.ParseIP(host).IsLoopback() {
+		return "start one with `stele serve`, or set --bootstrap-server"
+	}
+	// On the operator's computer, `stele serve` would start an unrelated cluster.
+	return "check the address (--bootstrap-server or the profile), that the nodes run, and that no firewall blocks the port"
 }
 
 // withDiagnosis returns the diagnosis of an unreachable broker, which replaces err if err is only its symptom.

@@ -17,11 +17,11 @@ var advice = map[*kerr.Error]string{
 	kerr.TopicAlreadyExists:               "choose another name, or `stele topic alter` to change it",
 	kerr.UnknownTopicOrPartition:          "no such topic; `stele topic list` shows those that exist",
 	kerr.InvalidTopicException:            "use letters, digits, dot, dash and underscore, at most 249 of them",
-	kerr.InvalidReplicationFactor:         "the replication factor exceeds the number of brokers; `stele cluster describe` lists them; choose a lower factor, or add brokers",
+	kerr.InvalidReplicationFactor:         "choose a lower replication factor, or add brokers; `stele broker list` shows them",
 	kerr.InvalidPartitions:                "the number of partitions must be positive, and can only grow",
 	kerr.NonEmptyGroup:                    "the group has members; stop its consumers first",
 	kerr.GroupIDNotFound:                  "no such group; `stele group list` shows those that exist",
-	kerr.InvalidConfig:                    "names and values are Kafka's; `stele config get --topic TOPIC --all`, or --broker ID --all, lists them",
+	kerr.InvalidConfig:                    "`stele config get --topic TOPIC --all`, or --broker ID --all, lists the settings with their values",
 	kerr.MessageTooLarge:                  "the batch is larger than the topic allows; `stele config get --topic TOPIC max.message.bytes` shows the limit",
 	kerr.TopicDeletionDisabled:            "the brokers let nobody delete topics, because they run with delete.topic.enable=false",
 	kerr.NotLeaderForPartition:            "leadership just moved; try again",
@@ -66,6 +66,9 @@ func WrapTopicError(what, topic string, err error, message ...string) error {
 func describeRejection(protocol *kerr.Error, topic, message string) string {
 	if strings.HasPrefix(message, protocol.Message+":") {
 		message = "" // the broker only repeats the name of its error
+	}
+	if protocol == kerr.UnknownTopicOrPartition && strings.HasPrefix(message, "no topic ") {
+		message = "" // the advice says the same
 	}
 	todo := advice[protocol]
 	if topic != "" {

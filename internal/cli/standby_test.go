@@ -241,7 +241,7 @@ func TestAStandbyFollowsRevocationsAndRejectsChangesThatItsLinkWouldUndo(t *test
 	p.east.expect(0, "user delete billing --yes")
 	p.awaitLogin(old, p.west, false)
 	p.awaitLogin(billing, p.west, false)
-	p.west.expect(0, "events", "credential deleted", "the entry of an application follows")
+	p.west.expect(0, "events", "password deleted", "the entry of an application follows")
 
 	p.west.expect(1, "mirror follow mistyped --standby --dry-run", "a new login would lock it out")
 	for _, change := range []string{

@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"maps"
+	"strings"
 	"testing"
 )
 
@@ -30,8 +31,7 @@ func TestConnectionsPerIPOverrides(t *testing.T) {
 func TestListenersNeedASecurityProtocol(t *testing.T) {
 	t.Parallel()
 	_, _, err := Parse(Sources{Set: []string{"listeners=INSIDE://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093"}})
-	var cross *CrossError
-	if !errors.As(err, &cross) || cross.Name != "listener.security.protocol.map" {
-		t.Errorf("got %v", err)
+	if err == nil || !strings.Contains(err.Error(), "listener.security.protocol.map is not set") || !strings.Contains(err.Error(), "INSIDE") {
+		t.Errorf("got %v, want an error that names the missing setting and the listener", err)
 	}
 }

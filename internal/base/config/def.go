@@ -12,6 +12,7 @@
 package config
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"regexp"
@@ -256,14 +257,17 @@ func (d *Def) parse(text string) (any, error) {
 	case Int, Short, Long:
 		bits := map[Type]int{Int: 32, Short: 16, Long: 64}[d.Type]
 		n, err := strconv.ParseInt(trimmed, 10, bits)
+		if errors.Is(err, strconv.ErrRange) {
+			return nil, bad(fmt.Sprintf("a whole number that fits into %d bits", bits))
+		}
 		if err != nil {
-			return nil, bad(fmt.Sprintf("a number of type %s", d.Type))
+			return nil, bad("a whole number")
 		}
 		v = n
 	case Double:
 		f, err := strconv.ParseFloat(javaTypeSuffix.ReplaceAllString(trimmed, "$1"), 64)
 		if err != nil || math.IsNaN(f) || strings.Contains(trimmed, "_") {
-			return nil, bad("a number of type double")
+			return nil, bad("a number, such as 0.5")
 		}
 		v = f
 	case List:

@@ -122,7 +122,7 @@ func TestParseErrorsNameTheValue(t *testing.T) {
 			Sources{File: "\nnum.partitions=0", FileName: "server.properties"},
 			[]string{"server.properties line 2", "num.partitions", "0", "[1,...,9900]"},
 		},
-		{Sources{Env: []string{"STELE_NODE_ID=x"}}, []string{"environment STELE_NODE_ID", "node.id", "x", "int"}},
+		{Sources{Env: []string{"STELE_NODE_ID=x"}}, []string{"environment STELE_NODE_ID", "node.id", "x", "a whole number"}},
 		{
 			Sources{Set: []string{"process.roles=king"}},
 			[]string{"--set", "process.roles", "king", "[broker, controller]"},

@@ -94,11 +94,12 @@ func (d *Def) withoutUnit(text string) (string, error) {
 func (b *Broker) crossCheck() error {
 	fault := func(name, reason string) error {
 		text, _ := b.Values().text(brokerTable.byName[name])
-		source := "default"
-		if g, ok := b.given[name]; ok {
-			source = g.source
+		given, isSet := b.given[name]
+		if !isSet {
+			// The default is valid by itself, so calling the default invalid would only confuse.
+			return &SourceError{name + " is not set", fmt.Errorf("its default does not fit the other settings: %s", reason)}
 		}
-		return &SourceError{source, &CrossError{name, text, reason}}
+		return &SourceError{given.source, &CrossError{name, text, reason}}
 	}
 	roles := b.List(ProcessRoles)
 	if len(roles) == 0 {

@@ -77,7 +77,7 @@ func Plural(n int, what string) string {
 	return fmt.Sprintf("%d %ss", n, what)
 }
 
-// Duration formats d with its two most significant units.
+// Duration formats d with its two most significant units, or with one if the second is 0.
 func Duration(d time.Duration) string {
 	switch {
 	case d < time.Second:
@@ -87,12 +87,14 @@ func Duration(d time.Duration) string {
 	case d < time.Hour:
 		return strings.Replace(d.Round(time.Second).String(), "m0s", "m", 1)
 	case d < 48*time.Hour:
-		return strings.TrimSuffix(d.Round(time.Minute).String(), "0s")
+		withMinutes := strings.TrimSuffix(d.Round(time.Minute).String(), "0s")
+		return strings.Replace(withMinutes, "h0m", "h", 1)
 	case d == math.MaxInt64:
 		// The difference of two times stops here, as for a timestamp in microseconds.
 		return "more than 292 years"
 	}
-	return fmt.Sprintf("%dd%dh", d/(24*time.Hour), d%(24*time.Hour)/time.Hour)
+	withHours := fmt.Sprintf("%dd%dh", d/(24*time.Hour), d%(24*time.Hour)/time.Hour)
+	return strings.Replace(withHours, "d0h", "d", 1)
 }
 
 // Latency formats the time of a request with two or three digits, or returns "-" if it is below a microsecond.

@@ -27,6 +27,7 @@ import (
 	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/cli/provision"
 	topicscmd "github.com/stelelog/stele/internal/cli/topics"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/dialcheck"
 )
@@ -66,8 +67,8 @@ const applyHelp = `Make the cluster match a YAML file of topics, applications, p
 An application gets a user, its ACLs, and files for Java, Go and librdkafka clients in clients/NAME
 beside FILE. It may use the groups and transactional ids "NAME" and "NAME.*". Its password is
 generated once, unless passwordFile or passwordEnv gives one. With maxDelay or maxSilence, the
-cluster notifies you if the application falls behind or stops writing. docs/how-to/apply.md lists
-all keys.
+cluster notifies you if the application falls behind or stops writing. All keys are listed at
+` + rules.DocsURL + `how-to/apply/.
 
 The whole file is validated before the first change, and it is safe to run the command again.
 Nothing is deleted without --prune, and no record without --delete-records. A deletion counts

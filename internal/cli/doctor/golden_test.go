@@ -57,7 +57,7 @@ func eventCases() []transcript.Case {
 	now := time.Now()
 	shrunk := transcript.Each(200, func(i int32) *events.Event {
 		return &events.Event{
-			Time: now, Node: 1, Kind: "isr", Message: "ISR shrunk", Topic: "big", Partition: i, Actor: "node 1",
+			Time: now, Node: 1, Kind: "isr", Message: "a replica is no longer in sync", Topic: "big", Partition: i, Actor: "node 1",
 			Cause: "broker 3 is shutting down", Details: map[string]string{"to": "[1 2]"},
 		}
 	})

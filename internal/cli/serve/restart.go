@@ -25,6 +25,7 @@ import (
 	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/cli/properties"
 	"github.com/stelelog/stele/internal/cli/provision"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -93,7 +94,7 @@ func (c *restartCommand) run(cmd *cobra.Command) error {
 	}
 	if (initReport{Result: provision.Result{Nodes: nodes}}).runsInPlace() {
 		return fmt.Errorf("the nodes of %s share a machine, so they have no service of their own; follow "+
-			"docs/how-to/rolling-restart.md to restart them by hand", c.dir)
+			"%show-to/rolling-restart/ to restart them by hand", c.dir, rules.DocsURL)
 	}
 	progress, err := c.loadProgress()
 	if err != nil {

@@ -32,7 +32,7 @@ func (o *op) placeAll(topic *metadata.Topic, partitions, factor int) ([][]int32,
 	}
 	if factor > len(hosts) {
 		return nil, errorf(ErrInvalidReplicationFactor,
-			"replication factor %d, but only %d usable brokers; stopped brokers count, cordoned and draining brokers do not",
+			"replication factor %d needs as many brokers, but the number that can take replicas is %d (cordoned and draining brokers cannot)",
 			factor, len(hosts))
 	}
 	return balance.Place(hosts, partitions, factor, o.c.opt.Rand), nil

@@ -483,7 +483,7 @@ func (o *op) addPartitions(topic *metadata.Topic, t *kmsg.CreatePartitionsReques
 	more := int(t.Count) - existing
 	switch {
 	case more <= 0:
-		return errorf(ErrInvalidPartitions, "Topic %s has %d partitions, %d were requested", t.Topic, existing, t.Count)
+		return errorf(ErrInvalidPartitions, "Topic %s cannot go from %d to %d partitions", t.Topic, existing, t.Count)
 	case more > MaxRecordsPerRequest:
 		return errorf(ErrInvalidPartitions, "%d partitions cannot be added at once", more)
 	case t.Assignment != nil && len(t.Assignment) != more:

@@ -71,7 +71,7 @@ func TestBackupFindingsNameTheirCause(t *testing.T) {
 			lastPoint(s, -1)
 			p.Overdue = true
 		}, BackupOverdue, "still in progress"},
-		"the store is slow": {overdue(func(*stored) {}), BackupOverdue, "backed up until 1h0m ago"},
+		"the store is slow": {overdue(func(*stored) {}), BackupOverdue, "backed up until 1h ago"},
 		"a point cannot be written": {func(s *Snapshot, b *broker, _ *stored) {
 			anHourOld(s)
 			b.Error = "AccessDenied"

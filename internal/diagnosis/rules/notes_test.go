@@ -177,7 +177,7 @@ func TestNotesNameWhatIsUnusual(t *testing.T) {
 		}, "900 B each instead of 100 B, and which no longer compresses"},
 		"a long pause": {func(s *Snapshot) { s.health(3).LongestPauseMs = 12_000 }, "broker 3 was paused for up to 12s at a time"},
 		"a wrong clock": {
-			func(s *Snapshot) { s.broker(2).Status.TimeMs = s.Now.Add(-time.Hour).UnixMilli() }, "broker 2 is 1h0m behind",
+			func(s *Snapshot) { s.broker(2).Status.TimeMs = s.Now.Add(-time.Hour).UnixMilli() }, "broker 2 is 1h behind",
 		},
 		"a risky setting of a topic": {func(s *Snapshot) { s.Configs["t"]["flush.messages"] = "1" }, "flush.messages is 1 for topic t"},
 		"one broker has another limit": {

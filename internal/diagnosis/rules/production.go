@@ -33,7 +33,11 @@ const (
 // redundancy is the number of voters, replicas or racks with which two remain after one failure.
 const redundancy = 3
 
-const howToGrow = "docs/how-to/deploy.md adds nodes to a secured cluster, and docs/how-to/grow.md to a plaintext one"
+// These parts of advice lead to the guides.
+const (
+	howToGrow   = "to add nodes, see " + DocsURL + "how-to/deploy/, or " + DocsURL + "how-to/grow/ for a cluster without logins"
+	howToSecure = DocsURL + "how-to/secure/ has the steps, which need no downtime"
+)
 
 // addRisks completes a report with the risks.
 func (s *Snapshot) addRisks(r *Report) {

@@ -61,17 +61,17 @@ var securityRiskTexts = []Finding{
 	{
 		Check: OpenListener, Summary: "other hosts can connect without logging in",
 		Advice: "move the clients and the nodes to SASL_SSL listeners (ports that require a login and encrypt), and " +
-			"then remove these; docs/how-to/secure.md does that without downtime",
+			"then remove these; " + howToSecure,
 	},
 	{
 		Check: AnonymousSuperUser, Summary: "a client that does not log in may do everything",
 		Advice: "first let the nodes log in on the controller and inter-broker listeners, and then remove User:ANONYMOUS " +
-			"from super.users; docs/how-to/secure.md has the steps",
+			"from super.users; " + howToSecure,
 	},
 	{
 		Check: NoAuthorizer, Summary: "every user who can log in may do everything, because no ACL is enforced",
 		Advice: "turn on the authorizer and give each application its ACLs (permissions) with `stele acl add`; the setting is " +
-			"authorizer.class.name=" + config.StandardAuthorizer + " on every node; docs/how-to/secure.md has the steps",
+			"authorizer.class.name=" + config.StandardAuthorizer + " on every node; " + howToSecure,
 	},
 	{
 		Check: OpenWithoutACL, Summary: "every user may use and delete the topics and groups that have no ACL",
@@ -81,7 +81,7 @@ var securityRiskTexts = []Finding{
 	{
 		Check: UnencryptedListener, Summary: "logins and records cross the network without encryption",
 		Advice: "move the clients and the nodes to SASL_SSL listeners (ports that require a login and encrypt); " +
-			"docs/how-to/secure.md does that without downtime",
+			howToSecure,
 	},
 }
 

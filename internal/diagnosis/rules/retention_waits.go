@@ -165,7 +165,7 @@ func (s *Snapshot) checkClocks() (found []Finding) {
 	return found
 }
 
-// describeClockError returns a text such as "8d0h ahead of".
+// describeClockError returns a text such as "8d ahead of".
 func describeClockError(ahead time.Duration) string {
 	// The measurement is off by the time of a request, which would turn 8 days into "7d23h".
 	if ahead.Abs() >= wrongClock {

@@ -254,8 +254,8 @@ func TestOneWrongClockDeletesNothingAndIsAFinding(t *testing.T) {
 		whileItRuns bool
 		finding     string
 	}{
-		"ahead at its start": {eightDays, false, "8d0h ahead of"}, "jumps ahead": {eightDays, true, "8d0h ahead of"},
-		"behind at its start": {-eightDays, false, "8d0h behind"},
+		"ahead at its start": {eightDays, false, "8d ahead of"}, "jumps ahead": {eightDays, true, "8d ahead of"},
+		"behind at its start": {-eightDays, false, "8d behind"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inCluster(t, func(t *testing.T, c *cluster) {

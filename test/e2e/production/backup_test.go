@@ -68,7 +68,15 @@ rclone delete s3:my-bucket/stele`)
 	})
 }
 
-func TestUndoOfADeployment(t *testing.T) { run(t, withoutDeployment, undoADeployment) }
+func TestUndoOfADeployment(t *testing.T) {
+	run(t, withoutDeployment, func(c *production.Cluster) {
+		undoADeployment(c)
+		c.Sh(deleteWrongLedger)
+	})
+}
+
+// deleteWrongLedger deletes the copy that undoADeployment leaves behind.
+const deleteWrongLedger = "stele topic delete ledger-wrong --yes"
 
 func undoADeployment(c *production.Cluster) {
 	c.Follow("backup.md", "Before the deployment")
@@ -91,7 +99,6 @@ func undoADeployment(c *production.Cluster) {
 		}
 		c.Sh(c.Commands("backup.md", "Correct the applications downstream",
 			"invoices", "ledger", "UNDO_POINT", undo[1]), " wrong\n")
-		c.Sh("stele topic delete ledger-wrong --yes")
 	})
 	c.MustFail("stele consume ledger --from earliest --stop-at-end | grep wrong", "")
 }

@@ -120,7 +120,12 @@ func (s *sites) undelete() {
 	s.Suite.AcrossUndelete(func() { s.Follow("undelete.md", "Undo a deletion") })
 }
 
-func (s *sites) undo() { undoADeployment(s.Cluster) }
+func (s *sites) undo() {
+	undoADeployment(s.Cluster)
+	// Without this wait, chance would decide whether the standby ever learns of the short-lived topic.
+	s.Await("stele topic list"+s.standby.Login(), "ledger-wrong")
+	s.Sh(deleteWrongLedger)
+}
 
 // restore loses all disks of the primary, restores its backup, and gives up the later records that the standby has.
 func (s *sites) restore() {
@@ -160,7 +165,7 @@ func TestStandbyThroughASwitchoverAnUndoARotationAndASwitchBack(t *testing.T) {
 	run(t, withStandby, func(c *production.Cluster) {
 		s := linkSites(c)
 		s.inTurn(s.switchOver, s.undo, s.rotate, s.switchBack)
-		c.Sh("stele topic delete ledger-wrong --yes") // the undo has deleted this topic while the east was the standby
+		c.Sh(deleteWrongLedger) // the undo has deleted this topic while the east was the standby
 	})
 }
 

@@ -199,7 +199,7 @@ func TestWipedFollowerRejoinsOnlyAfterCatchingUp(t *testing.T) {
 	c.brokers[2].Run(t)
 	c.led("t", 1, 1, 2)
 	c.equal("t", 500, 1, 2)
-	if lines := c.brokers[1].Lines("ISR expanded", `"to":[1,2]`); len(lines) != 1 {
+	if lines := c.brokers[1].Lines("in sync again", `"to":[1,2]`); len(lines) != 1 {
 		t.Errorf("%d expansions", len(lines))
 	}
 }
