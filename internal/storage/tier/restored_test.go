@@ -56,3 +56,17 @@ func TestManifestThatIsRebuiltAfterARestoreLeavesOutTheAbandonedRecords(t *testi
 		})
 	}
 }
+
+func TestTheHolesOfACopyDoNotHideItsEarlierUploadsFromARepair(t *testing.T) {
+	runWithHistory(t, func(t *testing.T, a *archive) {
+		a.writePoints(2)
+		a.Elect(-1)
+		// A later leader of a copy stores this while other partitions are still downloading.
+		holes := map[string]any{"end": 0, "holes": []tier.Range{{From: 3, To: 5}}}
+		_, err := a.Bucket.Write(t.Context(), a.Bucket.Key(tiertest.Partition, "restored-1"), holes, tier.Absent)
+		a.Must(err)
+		a.RemoveObject("manifest")
+		a.ExpectRepair()
+		a.ExpectRemote(0, 20)
+	})
+}
