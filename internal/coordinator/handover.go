@@ -127,7 +127,7 @@ func (t *Transactions) Move(ctx context.Context, move extension.TransactionMove)
 	return done, nil
 }
 
-// withHandovers adds to a request what the handovers forbid. It must be called on the shard's goroutine. Otherwise a
+// withHandovers adds to a request what handovers and restores forbid. It must be called on the shard's goroutine. Otherwise a
 // request could be checked before a handover, and begin its transaction after Standstill has found none.
 func (t *Transactions) withHandovers(req txn.AddRequest) txn.AddRequest {
 	img := t.image.Load()
@@ -137,6 +137,8 @@ func (t *Transactions) withHandovers(req txn.AddRequest) txn.AddRequest {
 	for _, tp := range req.Partitions {
 		req.Draining = req.Draining || img.TransactionsDrain(tp.Topic)
 		req.Stopped = req.Stopped || img.WritesStopped(tp.Topic)
+		// The restore takes each transaction that has the topic's name for a transaction of the replaced topic, and aborts it.
+		req.Stopped = req.Stopped || img.RestoreSource(tp.Topic).Waits
 	}
 	return req
 }

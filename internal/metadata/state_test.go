@@ -41,7 +41,7 @@ func TestTheClusterStateAndRemovedBrokersSurviveASnapshot(t *testing.T) {
 }
 
 func TestARestoreSourceStaysWithItsTopicUntilTheRestoreEnds(t *testing.T) {
-	id, source := kafka.UUID{1}, RestoreSource{Topic: kafka.UUID{2}, LeaderEpoch: 3, Point: "p", Committed: []int64{4}}
+	id, source := kafka.UUID{1}, RestoreSource{Topic: kafka.UUID{2}, LeaderEpoch: 3, Point: "p", Committed: []int64{4}, Waits: true}
 	topic, begin := &TopicRecord{Name: "t", TopicID: id}, source.Record("t")
 	if got := throughSnapshot(t, topic, begin).RestoreSource("t"); !reflect.DeepEqual(got, source) {
 		t.Errorf("during the restore: got %+v, want %+v", got, source)

@@ -39,6 +39,10 @@ type RestoreSource struct {
 	Committed []int64
 	// Parts, unless it is empty, has the only records that the topic gets. Point and Committed are then unset.
 	Parts []extension.RestoredPart `kafka:"tag=0"`
+	// Waits is set until the restore has replaced all its topics, and has aborted the transactions of the old topics. No leader
+	// downloads or serves the topic meanwhile, and no transaction can add it. A transaction could otherwise write to one old topic
+	// and one copy, and survive only in the copy.
+	Waits bool `kafka:"tag=1"`
 }
 
 // Active reports whether a restore is in progress.

@@ -144,6 +144,25 @@ func (r *Restore) checkTopics(ctx context.Context) error {
 	return nil
 }
 
+// checkReleases sets hasFirstRelease. A node of that release would serve a copy that waits, and could not end the wait if it became
+// the active controller.
+func (r *Restore) checkReleases(ctx context.Context) error {
+	if !r.o.Replace {
+		return nil
+	}
+	registered, err := brokers.Loads(ctx, r.client)
+	if err != nil {
+		return err
+	}
+	brokers.AddReleases(ctx, r.client, registered)
+	r.hasFirstRelease = slices.ContainsFunc(registered, func(b *brokers.BrokerLoad) bool { return b.Release == brokers.FirstRelease })
+	if r.hasFirstRelease {
+		r.warn("a broker runs release 0.1.0, so a transaction that commits during the restore can survive in only some of the " +
+			"topics; stop their producers first")
+	}
+	return nil
+}
+
 // checkCoordinators rejects a cluster that has too few brokers for the topics that hold the offsets. The restore would
 // otherwise fail only after it has locked out the old cluster, and the remedy needs a restart of the nodes.
 func (r *Restore) checkCoordinators(ctx context.Context) error {

@@ -55,6 +55,7 @@ func (r *Restore) Run(ctx context.Context) error {
 		r.awaitMetadata,
 		r.abortLateTransactions,
 		r.commitOffsets,
+		r.releaseCopies,
 		r.awaitLeaders,
 		r.checkEnds,
 		r.restoreQuotas,
@@ -154,6 +155,7 @@ func (r *Restore) createPartitions(ctx context.Context, t *RestoredTopic, first,
 		topic.Identity = &extension.RestoredTopic{
 			ID: t.ID, LeaderEpoch: t.leaderEpoch, FirstPartition: int32(first), Source: t.definition.ID, Point: r.Point.ID,
 			Committed: slices.Sorted(maps.Keys(r.coordinators.committing[t.Source])), Parts: t.parts,
+			Waits: t.waits && !r.hasFirstRelease,
 		}
 		for _, p := range t.Partitions[first : first+count] {
 			topic.Identity.GapEnds = append(topic.Identity.GapEnds, p.GapEnd)
@@ -164,6 +166,25 @@ func (r *Restore) createPartitions(ctx context.Context, t *RestoredTopic, first,
 	}
 	_, err := call.RestoreTopic.Send(ctx, r.client, topic)
 	return err
+}
+
+// waitingTopics returns the copies that no application has used yet.
+func (r *Restore) waitingTopics() []*RestoredTopic {
+	return slices.DeleteFunc(slices.Clone(r.Topics), func(t *RestoredTopic) bool { return !t.waits })
+}
+
+// releaseCopies lets the leaders download and serve the copies.
+func (r *Restore) releaseCopies(ctx context.Context) error {
+	for batch := range slices.Chunk(r.waitingTopics(), partitionBatch) {
+		var change extension.Restore
+		for _, t := range batch {
+			change.Released = append(change.Released, t.ID)
+		}
+		if err := r.send(ctx, change); err != nil {
+			return fmt.Errorf("let applications use the restored topics: %w", err)
+		}
+	}
+	return nil
 }
 
 // deleteLeftOut starts the backup's retention period for the store's topics that the restored cluster does not have. No

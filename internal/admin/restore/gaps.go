@@ -20,7 +20,7 @@ func (r *Restore) planGaps(ctx context.Context) error {
 	if r.o.Renames() {
 		return nil
 	}
-	points, err := r.samplePoints(ctx)
+	points, err := samplePoints(ctx, r.bucket, r.points)
 	if err != nil {
 		return err
 	}
@@ -38,7 +38,7 @@ func (r *Restore) planGaps(ctx context.Context) error {
 				at := kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}
 				stored, unseenRestores, err := r.storedEnd(ctx, ids, p.Partition)
 				_, isPresent := present[at]
-				gap := extension.EstimateGap(growth(points, at), r.unknownPeriod(isPresent))
+				gap := extension.EstimateGap(growth(points, at), unknownPeriod(r.points, isPresent))
 				p.GapEnd = max(p.End, stored, present[at]) + (1+unseenRestores)*gap
 				return err
 			})
@@ -93,18 +93,18 @@ func (r *Restore) storedEnd(ctx context.Context, ids []kafka.UUID, partition int
 }
 
 // unknownPeriod returns for how long a partition may have been written without a trace in the store.
-func (r *Restore) unknownPeriod(isPresent bool) time.Duration {
-	if isPresent || len(r.points) == 0 {
+func unknownPeriod(points []tier.PointInfo, isPresent bool) time.Duration {
+	if isPresent || len(points) == 0 {
 		return 0
 	}
-	latest := r.points[len(r.points)-1]
+	latest := points[len(points)-1]
 	return max(time.Since(time.UnixMilli(latest.UnchangedUntil)), saturate.Millis(latest.IntervalMs))
 }
 
 // samplePoints reads the latest restore point, and those that are 1, 2, 4 and so on before it. The oldest comes first.
-func (r *Restore) samplePoints(ctx context.Context) (sampled []*tier.Point, err error) {
-	for back := 0; back < len(r.points); back = max(1, 2*back) {
-		point, err := r.bucket.Point(ctx, r.points[len(r.points)-1-back].ID)
+func samplePoints(ctx context.Context, bucket tier.Bucket, points []tier.PointInfo) (sampled []*tier.Point, err error) {
+	for back := 0; back < len(points); back = max(1, 2*back) {
+		point, err := bucket.Point(ctx, points[len(points)-1-back].ID)
 		switch {
 		case err == nil:
 			sampled = slices.Insert(sampled, 0, point)

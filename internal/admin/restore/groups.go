@@ -3,7 +3,6 @@ package restore
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -306,7 +305,8 @@ func (r *Restore) replacedNames() set[string] {
 // would lose those records, and its producer could still commit the rest.
 func (r *Restore) checkNoOpenTransactions(ctx context.Context) error {
 	replaced := r.replacedNames()
-	if len(replaced) == 0 {
+	// After an interruption, a transaction may be open because it waits for a copy. It could not end before the restore does.
+	if len(replaced) == 0 || r.resumed {
 		return nil
 	}
 	open, err := r.openTransactionsIn(ctx, replaced)
@@ -321,37 +321,30 @@ func (r *Restore) checkNoOpenTransactions(ctx context.Context) error {
 		"`stele txn list` no longer shows them as Ongoing, and run the command again", someNames(writers))
 }
 
-// abortLateTransactions aborts the transactions that have begun in a replaced topic since checkNoOpenTransactions. A failure does not
-// stop the restore, because the topics are already replaced.
+// abortLateTransactions aborts the transactions that have begun in a replaced topic since checkNoOpenTransactions. No transaction
+// can add a copy that waits, so each open transaction with the name of such a copy has written to the old topic.
 func (r *Restore) abortLateTransactions(ctx context.Context) error {
-	if !r.o.Replace {
-		return nil
+	waiting := set[string]{}
+	for _, t := range r.waitingTopics() {
+		waiting[t.Topic] = true
 	}
-	// replacedNames would lack the topics that an interrupted run has replaced.
-	restored := set[string]{}
-	for _, t := range r.Topics {
-		restored[t.Topic] = t.HasRecords()
+	if len(waiting) == 0 {
+		return nil
 	}
 	var late []transactions.Transaction
 	err := r.retry(ctx, func() (err error) {
-		late, err = r.openTransactionsIn(ctx, restored)
+		late, err = r.openTransactionsIn(ctx, waiting)
 		return err
 	})
 	var aborts errgroup.Group
 	for _, t := range late {
 		r.warn("the transaction of %s had begun during the restore, and was aborted; restart its producer", t.ID)
-		aborts.Go(func() error {
-			// The abort is decided at once, but its marker in a restored topic has to wait for the download.
-			if err := transactions.New(r.client).Terminate(ctx, t); !errors.Is(err, kerr.ConcurrentTransactions) {
-				return err
-			}
-			return nil
-		})
+		aborts.Go(func() error { return transactions.New(r.client).BeginTermination(ctx, t) })
 	}
 	if err = cmp.Or(err, aborts.Wait()); err != nil {
-		r.Failed = append(r.Failed, fmt.Errorf("a transaction may commit without its records in the replaced topics: %w", err))
+		return fmt.Errorf("the restored topics stay unavailable until the transactions of the replaced topics have ended: %w", err)
 	}
-	return ctx.Err()
+	return nil
 }
 
 // openTransactionsIn returns the transactions that have written to any of the topics, and are not decided yet.

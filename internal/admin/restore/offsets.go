@@ -31,7 +31,9 @@ func (r *Restore) rewindGroups(ctx context.Context) error {
 // meanwhile would find no offset, and reset its position.
 func (r *Restore) commitOffsets(ctx context.Context) error {
 	restored := r.topicsByName()
-	if err := r.setOffsets(ctx, func(o offset) bool { return restored[o.Topic] != nil }); err != nil {
+	// A transaction of a replaced topic may have committed an offset since rewindGroups. That offset must go with its records.
+	rewindsAgain := r.allCopiesWait()
+	if err := r.setOffsets(ctx, func(o offset) bool { return restored[o.Topic] != nil || rewindsAgain }); err != nil {
 		return err
 	}
 	for batch := range slices.Chunk(r.Lowered, restoreBatch) {
@@ -41,6 +43,11 @@ func (r *Restore) commitOffsets(ctx context.Context) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// allCopiesWait reports whether every offset that a group has committed since the point belongs to the replaced topics.
+func (r *Restore) allCopiesWait() bool {
+	return len(r.Topics) > 0 && !slices.ContainsFunc(r.Topics, func(t *RestoredTopic) bool { return !t.waits })
 }
 
 func (r *Restore) topicsByName() map[string]*RestoredTopic {
@@ -82,13 +89,14 @@ func (r *Restore) setGroup(ctx context.Context, offsets []offset, restored map[s
 	if err != nil {
 		return err
 	}
+	keepsProgress := r.resumed && !r.allCopiesWait()
 	var changed, expected []offset
 	for _, o := range offsets {
 		now := current.Of(o.TopicPartition)
 		// An earlier run has rewound the groups before it created a topic, but may have ended before their other offsets.
-		wasSet := r.resumed
+		wasSet := keepsProgress
 		if t := restored[o.Topic]; t != nil {
-			wasSet = t.Exists && now >= 0
+			wasSet = t.Exists && !t.waits && now >= 0
 		}
 		if wasSet && now != o.at {
 			// Its application has run, and would process those records twice.

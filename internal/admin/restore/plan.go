@@ -107,7 +107,7 @@ type Restore struct {
 	StateAdvice string `json:"stateAdvice,omitempty"`
 	// FirstPasswordsReplaced is set by Run. It has the users whose password is no longer that of initial.scram.credentials.
 	FirstPasswordsReplaced []string `json:"firstPasswordsReplaced,omitempty"`
-	// Failed has the settings, quotas and events that Run could not restore and the aborts that have failed, which did not stop the rest.
+	// Failed has the settings, quotas and events that Run could not restore, which did not stop the rest.
 	Failed []error `json:"-"`
 
 	client *kgo.Client
@@ -120,6 +120,7 @@ type Restore struct {
 	unfinished        map[string]extension.UnfinishedTopic
 	producerIDsIssued bool
 	declared          extension.Applications
+	hasFirstRelease   bool // a broker runs 0.1.0; it is set only with Options.Replace
 
 	// The store:
 	points          []tier.PointInfo            // oldest first
@@ -165,6 +166,7 @@ func planOnce(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o Opt
 		r.planGroups,
 		r.planSettings,
 		r.keepRetention,
+		r.checkReleases,
 		r.checkTopics,
 		r.checkCoordinators,
 		ofStore(r.checkMayTakeOver), // last, because it may wait

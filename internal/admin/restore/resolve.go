@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -43,6 +44,8 @@ type Resolution struct {
 	Partitions []ResolvedPartition `json:"partitions"`
 	// Incarnation is that of the cluster after Run.
 	Incarnation int64 `json:"incarnation,omitempty"`
+	// StateAdvice is set by Run if applications must discard their local state.
+	StateAdvice string `json:"stateAdvice,omitempty"`
 
 	client *kgo.Client
 	bucket tier.Bucket
@@ -59,6 +62,8 @@ type ResolvedPartition struct {
 	// DiffersFrom is an offset at which a replica has found other records than its own in the store, or -1. A locked-out
 	// cluster has not compared them.
 	DiffersFrom int64 `json:"differsFrom"`
+	// GapEnd is the lowest offset of a new record, if Run discards remote records beyond LocalEnd (P20). Otherwise it is 0.
+	GapEnd int64 `json:"gapEnd,omitempty"`
 
 	id kafka.TopicIDPartition
 }
@@ -106,7 +111,7 @@ func PlanResolution(ctx context.Context, client *kgo.Client, bucket tier.Bucket,
 	slices.SortFunc(r.Partitions, func(a, b ResolvedPartition) int {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
-	return r, r.eachPartition(ctx, func(ctx context.Context, p *ResolvedPartition) error {
+	err = r.eachPartition(ctx, func(ctx context.Context, p *ResolvedPartition) error {
 		m, _, err := bucket.Manifest(ctx, p.id)
 		if errors.Is(err, tier.ErrNotFound) || errors.Is(err, tier.ErrCorrupt) {
 			p.RemoteEnd = -1
@@ -116,6 +121,47 @@ func PlanResolution(ctx context.Context, client *kgo.Client, bucket tier.Bucket,
 		}
 		return err
 	})
+	if err != nil || !o.KeepLocal {
+		return r, err
+	}
+	return r, r.planGaps(ctx)
+}
+
+// planGaps sets GapEnd. An application may have read the remote records, and would skip new records at their offsets.
+func (r *Resolution) planGaps(ctx context.Context) error {
+	points, err := r.bucket.Points(ctx)
+	if err != nil {
+		return err
+	}
+	sampled, err := samplePoints(ctx, r.bucket, points)
+	for i, p := range r.Partitions {
+		if p.RemoteEnd > p.LocalEnd && !kafka.OwnedByCluster(p.Topic) {
+			periods := growth(sampled, kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition})
+			r.Partitions[i].GapEnd = p.RemoteEnd + extension.EstimateGap(periods, unknownPeriod(points, false))
+		}
+	}
+	return err
+}
+
+// leaveGaps makes the leaders skip the offsets of the discarded records. It must follow the decisions in the manifests, or the
+// leader of a tiered partition would begin its new epoch at the remote end. It must precede the new store epoch, with which the
+// leaders discard the records, so that a second run still finds them.
+func (r *Resolution) leaveGaps(ctx context.Context) error {
+	var gaps []extension.PartitionGap
+	var names []string
+	for _, p := range r.Partitions {
+		if p.GapEnd > 0 {
+			gaps = append(gaps, extension.PartitionGap{TopicID: p.id.TopicID, Partition: p.Partition, End: p.GapEnd})
+			names = append(names, p.Topic)
+		}
+	}
+	for batch := range slices.Chunk(gaps, partitionBatch) {
+		if err := topics.ChangeState(ctx, r.client, "skip the discarded offsets", extension.StateChange{Gaps: batch}); err != nil {
+			return err
+		}
+	}
+	r.StateAdvice = applications.StateAdvice(ctx, r.client, names)
+	return nil
 }
 
 func (r *Resolution) eachPartition(ctx context.Context, f func(context.Context, *ResolvedPartition) error) error {
@@ -154,6 +200,9 @@ func (r *Resolution) Run(ctx context.Context) (err error) {
 		return nil
 	})
 	if err != nil {
+		return err
+	}
+	if err := r.leaveGaps(ctx); err != nil {
 		return err
 	}
 	change := extension.StateChange{Incarnation: &r.Incarnation}

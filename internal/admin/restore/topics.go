@@ -45,6 +45,8 @@ type RestoredTopic struct {
 	leaderEpoch int32                    // the first one after the restore
 	parts       []extension.RestoredPart // with Options.Ranges
 	created     int                      // the number of partitions that an earlier run has created
+	// waits is set if the copy is unavailable until releaseCopies. It is unset if an earlier run has released the copy.
+	waits bool
 }
 
 // Settings returns the settings with which the restore creates the topic. The caller must not modify them.
@@ -208,6 +210,7 @@ func (r *Restore) newTopic(d tier.TopicDefinition) *RestoredTopic {
 	// Only the owner of a remote log can continue it.
 	t.Tiered = d.Tiered() && r.o.TakesOver()
 	t.Downloaded = !t.Tiered
+	t.waits = r.o.Replace
 	if d.Tiered() && (r.o.Rehearse || r.o.Renames()) {
 		delete(t.configs, "remote.storage.enable")
 		t.configs["cleanup.policy"] = cmp.Or(t.configs["cleanup.policy"], "delete") // a tiered topic is never compacted
@@ -229,7 +232,7 @@ func (r *Restore) claimName(t *RestoredTopic) error {
 	case isUnfinished && !t.HasRecords():
 		return fmt.Errorf("an earlier run has begun to restore the records of topic %s; delete that topic first", t.Topic)
 	case isSameRestore || wasFinished:
-		t.ID, t.leaderEpoch = presentID, earlier.LeaderEpoch
+		t.ID, t.leaderEpoch, t.waits = presentID, earlier.LeaderEpoch, earlier.Waits
 		t.Exists, t.created = true, len(present.Partitions)
 		r.resumed = true
 	case !t.HasRecords():

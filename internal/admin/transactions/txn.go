@@ -306,15 +306,35 @@ func (a Transactions) Abort(ctx context.Context, tp kafka.TopicPartition, produc
 // producer. Like a new producer it sends InitProducerId (KIP-98), so it needs WRITE on the transactional ID. A transaction
 // whose commit has begun is still committed.
 func (a Transactions) Terminate(ctx context.Context, t Transaction) error {
-	req := kmsg.NewPtrInitProducerIDRequest()
-	req.TransactionalID, req.TransactionTimeoutMillis = &t.ID, t.TimeoutMs
 	// The coordinator responds with CONCURRENT_TRANSACTIONS until it has written the markers.
+	err := admin.Retry(ctx, a.client, func() error { return a.fence(ctx, t) })
+	return admin.WrapError("terminate the transaction of "+t.ID, err)
+}
+
+// BeginTermination is Terminate for a transaction with an unavailable partition. It returns once the outcome is decided, without
+// waiting for the markers.
+func (a Transactions) BeginTermination(ctx context.Context, t Transaction) error {
 	err := admin.Retry(ctx, a.client, func() error {
-		resp, err := req.RequestWith(ctx, a.client)
-		if err != nil {
+		err := a.fence(ctx, t)
+		if !errors.Is(err, kerr.ConcurrentTransactions) {
 			return err
 		}
-		return kerr.ErrorForCode(resp.ErrorCode)
+		// A coordinator that is busy with another request of the producer gives the same response, and has aborted nothing.
+		now, describeErr := a.describeOnce(ctx, t.ID)
+		if describeErr == nil && now.State == "Ongoing" {
+			return err
+		}
+		return describeErr
 	})
 	return admin.WrapError("terminate the transaction of "+t.ID, err)
+}
+
+func (a Transactions) fence(ctx context.Context, t Transaction) error {
+	req := kmsg.NewPtrInitProducerIDRequest()
+	req.TransactionalID, req.TransactionTimeoutMillis = &t.ID, t.TimeoutMs
+	resp, err := req.RequestWith(ctx, a.client)
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(resp.ErrorCode)
 }

@@ -159,6 +159,8 @@ func tierBrokers(all []backup.TierBroker) (t command.Table, failures []string) {
 // tierState returns the STATE of a partition that has no conflict and no damage.
 func tierState(p extension.TierPartition, backupIsOn bool) string {
 	switch {
+	case p.Waits:
+		return "waiting for the restore command"
 	case p.Downloading && p.Error != "":
 		return "download failing"
 	case p.Downloading:

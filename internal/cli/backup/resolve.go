@@ -102,7 +102,9 @@ func showResolution(e *command.Env, r *restore.Resolution, keep string) error {
 	t := command.Table{Header: []string{"TOPIC", "PARTITION", "LOCAL END", "REMOTE END", "STATE"}}
 	uncompared := 0
 	var findings []command.PartitionFinding
+	var gaps []command.Gap
 	for _, p := range r.Partitions {
+		gaps = append(gaps, command.Gap{Topic: p.Topic, Partition: p.Partition, From: p.LocalEnd, To: p.GapEnd})
 		switch {
 		case p.DiffersFrom >= 0:
 			t.Add(p.Topic, p.Partition, p.LocalEnd, p.RemoteEnd, fmt.Sprint("differs from offset ", p.DiffersFrom))
@@ -128,6 +130,10 @@ func showResolution(e *command.Env, r *restore.Resolution, keep string) error {
 		e.PrintLine("In %s the remote log is no longer than the leader's, but may have other records, which "+
 			"--keep local discards.",
 			humanize.Plural(uncompared, "partition"))
+	}
+	e.PrintGaps(gaps)
+	if r.StateAdvice != "" {
+		e.PrintLine("%s", r.StateAdvice)
 	}
 	switch {
 	case keep == "":

@@ -25,13 +25,15 @@ type Restore struct {
 	ReplacedKeys [][]byte
 	// Revoked has the passwords that the old cluster had revoked.
 	Revoked []extension.RevokedPassword
+	// Released has the topics that no longer have to wait; see metadata.RestoreSource.Waits.
+	Released []kafka.UUID
 	// Finished has the topics whose replicas have all records of their backup.
 	Finished []kafka.UUID
 }
 
 // RestoreTopics is CreateTopics for a restore. The reply also lists the users whose credentials were created.
 func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore Restore) Result {
-	if len(restore.Credentials)+len(restore.Finished) > MaxRecordsPerRequest {
+	if len(restore.Credentials)+len(restore.Released)+len(restore.Finished) > MaxRecordsPerRequest {
 		return failed(errTooManyRecords)
 	}
 	o := c.begin(at)
@@ -49,6 +51,13 @@ func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore
 		}
 	}
 	o.rememberRevoked(restore.Revoked)
+	for _, id := range restore.Released {
+		if topic, ok := o.img.TopicByID(id); ok && o.img.RestoreSource(topic.Name).Waits {
+			source := o.img.RestoreSource(topic.Name)
+			source.Waits = false
+			o.add(source.Record(topic.Name))
+		}
+	}
 	for _, id := range restore.Finished {
 		if topic, ok := o.img.TopicByID(id); ok && o.img.RestoreSource(topic.Name).Active() {
 			o.add(metadata.RestoreSource{}.Record(topic.Name))
@@ -69,7 +78,7 @@ func (o *op) unfinishedTopics() map[string]extension.UnfinishedTopic {
 	for name, topic := range o.img.Topics().All() {
 		if source := o.img.RestoreSource(name); source.Active() {
 			unfinished[name] = extension.UnfinishedTopic{
-				ID: topic.ID, LeaderEpoch: source.LeaderEpoch, Source: source.Topic, Point: source.Point,
+				ID: topic.ID, LeaderEpoch: source.LeaderEpoch, Source: source.Topic, Point: source.Point, Waits: source.Waits,
 			}
 		}
 	}
@@ -105,7 +114,7 @@ func (o *op) replaceTopic(req *kmsg.CreateTopicsRequest, restore Restore) Result
 func restoreSourceRecords(topic string, identity extension.RestoredTopic) []metadata.Record {
 	source := metadata.RestoreSource{
 		Topic: identity.Source, LeaderEpoch: identity.LeaderEpoch, Point: identity.Point, Committed: identity.Committed,
-		Parts: identity.Parts,
+		Parts: identity.Parts, Waits: identity.Waits,
 	}
 	if !source.Active() {
 		return nil

@@ -43,10 +43,12 @@ func (c *Controller) ChangeState(at At, change extension.StateChange) Result {
 		return failed(errorf(ErrInvalidRequest, "a time cannot be negative"))
 	case len(strings.Join(after.Acknowledged, ",")) > maxConfigLength:
 		return failed(errorf(ErrInvalidRequest, "the acknowledgements exceed %d bytes; end some of them", maxConfigLength))
+	case len(change.Gaps) >= MaxRecordsPerRequest:
+		return failed(errTooManyRecords)
 	}
-	changed := !reflect.DeepEqual(before, after)
-	if changed {
+	if !reflect.DeepEqual(before, after) {
 		o.add(after.Record())
 	}
-	return o.atomicResult(changed)
+	o.addGaps(change.Gaps)
+	return o.atomicResult(len(o.recs) > 0)
 }

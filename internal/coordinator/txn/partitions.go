@@ -18,7 +18,8 @@ type AddRequest struct {
 	Client        Client // zero if sent by a broker
 	Connection    timeline.Connection
 	// During a handover of any of the partitions, Draining forbids a new transaction, and Stopped also a new partition in
-	// an open transaction: its marker would be appended after the other cluster has taken over.
+	// an open transaction: its marker would be appended after the other cluster has taken over. Stopped is also set while
+	// one of the topics waits for a restore.
 	Draining, Stopped bool
 }
 

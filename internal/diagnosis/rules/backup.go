@@ -205,7 +205,7 @@ func describeStore(b *extension.TierBroker) string {
 // checkRestore reports topics whose restore from a backup is running, stuck, or was never finished.
 func (s *Snapshot) checkRestore() []Finding {
 	f := Finding{Check: RestoreUnfinished, Severity: Warning, Fix: "stele backup status"}
-	var downloading, stuck []kafka.TopicPartition
+	var downloading, waiting, stuck []kafka.TopicPartition
 	var firstError string
 	for _, id := range slices.Sorted(maps.Keys(s.Tier)) {
 		for _, p := range s.Tier[id].Partitions {
@@ -216,6 +216,9 @@ func (s *Snapshot) checkRestore() []Finding {
 			f.concerns(id, at)
 			if p.Downloading {
 				downloading = append(downloading, at)
+			}
+			if p.Waits {
+				waiting = append(waiting, at)
 			}
 			if p.Downloading && p.Error != "" {
 				stuck = append(stuck, at)
@@ -230,6 +233,11 @@ func (s *Snapshot) checkRestore() []Finding {
 		f.Summary = "a restore is stuck: " + humanize.Plural(len(stuck), "partition") + " cannot be downloaded from the backup"
 		f.Advice = "the brokers keep trying; remove the cause that is named above, then run the same " +
 			"`stele backup restore` command again"
+	case len(waiting) > 0:
+		listed = waiting
+		f.Summary = "a restore is not finished: " + count(len(waiting), "partition", "rejects", "reject") +
+			" requests until `stele backup restore` has replaced all its topics"
+		f.Advice = "unless that command is still running, run the same command again"
 	case len(downloading) > 0:
 		listed = downloading
 		f.Summary = "a restore is in progress: " + count(len(downloading), "partition", "rejects", "reject") +

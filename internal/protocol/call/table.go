@@ -252,7 +252,7 @@ var (
 	})
 	Restore = declare[extension.Restore, extension.Restored](Spec{
 		Name: "Restore", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: time.Minute,
-		Doc: "Restores credentials, finishes downloads, and records lowered offsets. Returns the unfinished topics.",
+		Doc: "Restores credentials, starts and finishes downloads, and records lowered offsets. Returns the unfinished topics.",
 	})
 	ChangePassword = declare[extension.PasswordChange, None](Spec{
 		Name: "ChangePassword", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: 15 * time.Second,
@@ -266,8 +266,8 @@ var (
 	ChangeState = declare[extension.StateChange, bool](Spec{
 		Name: "ChangeState", To: Controller, Changes: true, OnCluster: alterConfigs, MaxBytes: large,
 		Timeout: 15 * time.Second,
-		Doc: "Sets the store epoch, the retention pause, the purge of discarded records or the " +
-			"acknowledged findings. Returns whether anything has changed.",
+		Doc: "Sets the store epoch, the retention pause, the purge of discarded records, the " +
+			"acknowledged findings or the gaps of partitions. Returns whether anything has changed.",
 	})
 	ChangeMirror = declare[extension.MirrorChange, extension.MirrorChanged](Spec{
 		Name: "ChangeMirror", To: Controller, Changes: true, OnCluster: alter, MaxBytes: mirrorLink,

@@ -23,6 +23,7 @@ const (
 	FileRemoteMarker       = "remote-tier"
 	FileRemoval            = "compaction-removal"
 	FileInventory          = "segment-inventory"
+	FileSalvagedEndPrefix  = "salvaged-end-"
 	FileDiscardedNote      = "discarded"
 )
 
@@ -88,6 +89,9 @@ func Files() []File {
 		{FileInventory, "partition directory",
 			"The segments of a log with aborted transactions or gaps, and the checksums of their transaction indexes. It may be " +
 				"deleted at any time."},
+		{FileSalvagedEndPrefix, "partition directory",
+			"Empty. Before the offset up to which a salvage has given up the end of the log. A leader whose log has not grown " +
+				"beyond that offset leaves a gap."},
 		{FileDiscardedNote, "directory of discarded records",
 			"Says which committed records the directory keeps for the grace period, and why. For a topic that can " +
 				"be undeleted, it also has the log's checkpointed offsets."},

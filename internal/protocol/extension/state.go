@@ -1,5 +1,7 @@
 package extension
 
+import "github.com/stelelog/stele/internal/base/kafka"
+
 // StateChange changes the parts of metadata.ClusterState that are not nil, all in one record. No time may be negative.
 type StateChange struct {
 	// Incarnation is the one in which the cluster owns the remote store. It cannot be lowered, except from 0 to
@@ -17,4 +19,13 @@ type StateChange struct {
 	BeginRestore bool `json:"beginRestore,omitempty"`
 	// AdmitApplications ends the wait of an empty cluster that has found its backup, and the wait that BeginRestore began.
 	AdmitApplications bool `json:"admitApplications,omitempty"`
+	// Gaps has the partitions whose later records in the remote store are given up.
+	Gaps []PartitionGap `json:"gaps,omitempty"`
+}
+
+// PartitionGap makes a partition continue at the offset End or later, in a new leader epoch (P20).
+type PartitionGap struct {
+	TopicID   kafka.UUID `json:"topicId"`
+	Partition int32      `json:"partition"`
+	End       int64      `json:"end"`
 }

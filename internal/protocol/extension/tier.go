@@ -101,9 +101,10 @@ type TierPartition struct {
 	// RateLimited is set if uploads wait for the broker's remote.log.manager.copy.max.bytes.per.second.
 	RateLimited bool `json:"rateLimited,omitempty"`
 	// RestoredFrom is the ID of the topic whose backup is being restored, until the restore is finished. Downloading is
-	// set while the leader downloads it, and rejects requests.
+	// set while the leader downloads it, and rejects requests. Waits is also set if RestoredTopic.Waits delays the download.
 	RestoredFrom kafka.UUID `json:"restoredFrom,omitzero"`
 	Downloading  bool       `json:"downloading,omitempty"`
+	Waits        bool       `json:"waits,omitempty"`
 	// Error is why the last round of uploads failed. Its details need DESCRIBE on the cluster.
 	Error string `json:"error,omitempty"`
 }
@@ -119,6 +120,8 @@ type Restore struct {
 	Revoked []RevokedPassword `json:"revoked,omitempty"`
 	// Lowered is recorded as events.
 	Lowered []LoweredOffset `json:"lowered,omitempty"`
+	// Released has the IDs of topics that no longer have to wait; see RestoredTopic.Waits.
+	Released []kafka.UUID `json:"released,omitempty"`
 	// Finished has the IDs of topics whose replicas have all records of their backup.
 	Finished []kafka.UUID `json:"finished,omitempty"`
 }
@@ -155,6 +158,8 @@ type RestoredTopic struct {
 	GapEnds []int64 `json:"gapEnds,omitempty"`
 	// Parts, unless it is empty, has the only records that the topic gets. It is sorted by partition and offset.
 	Parts []RestoredPart `json:"parts,omitempty"`
+	// Waits keeps the topic unavailable until Restore.Released names it.
+	Waits bool `json:"waits,omitempty"`
 }
 
 // RestoredPart is the offsets [From, To) of a partition in a backup. It is also a schema of package schema.
@@ -207,4 +212,5 @@ type UnfinishedTopic struct {
 	LeaderEpoch int32      `json:"leaderEpoch"`
 	Source      kafka.UUID `json:"source"`
 	Point       string     `json:"point,omitempty"`
+	Waits       bool       `json:"waits,omitempty"`
 }

@@ -55,7 +55,7 @@ type Partition struct {
 	sourceEnd atomic.Pointer[partitionstate.SourceEpoch]
 	// loadedLogChecked is set once checkLoadedLog has nothing left to do. Manager.applying guards it.
 	loadedLogChecked bool
-	// lostEnd is where the only replica is known to have ended before a crash or a salvage, or 0. Manager.applying guards it.
+	// lostEnd is where the log has ended before a salvage, or before a crash of the only replica, or 0. Manager.applying guards it.
 	lostEnd int64
 
 	remote atomic.Pointer[tier.Partition] // nil unless the topic is or was tiered
@@ -68,6 +68,9 @@ func newPartition(m *Manager, topic string, id int32, topicID kafka.UUID, l *log
 	p := &Partition{
 		topic: topic, id: id, topicID: topicID, m: m, traffic: m.traffic.join(topic),
 		state: partitionstate.NewState(m.o.BrokerID, topic, id, minISR),
+	}
+	if end := l.SalvagedEnd(); end > 0 {
+		p.lostEnd = end + 1 // the salvage has filled the log up to end, and later offsets may have been used too
 	}
 	p.role.Store(p.state.Role())
 	p.use(l)

@@ -70,7 +70,7 @@ func (m *Manager) Salvage(ctx context.Context, tp kafka.TopicPartition, execute 
 		return nil, err
 	}
 	lost, err := m.salvageOffline(ctx, a)
-	m.endSalvage(a, lost)
+	m.endSalvage(a)
 	if err != nil {
 		return lost, err
 	}
@@ -176,7 +176,7 @@ func (m *Manager) dropIfOffline(a assignment) bool {
 }
 
 // endSalvage brings the replica back, whether or not its files were rewritten.
-func (m *Manager) endSalvage(salvaged assignment, lost []extension.LostOffsets) {
+func (m *Manager) endSalvage(salvaged assignment) {
 	defer m.stopped.Done()
 	m.applying.Lock()
 	defer m.applying.Unlock()
@@ -193,10 +193,6 @@ func (m *Manager) endSalvage(salvaged assignment, lost []extension.LostOffsets) 
 		m.discardLog(salvaged.name(), salvaged.topic.ID)
 	}
 	m.openAgain([]kafka.TopicPartition{salvaged.name()})
-	if p := m.hosted(salvaged); p != nil && len(lost) > 0 && lost[len(lost)-1].To >= p.Positions().End {
-		// After a crash, the lost files may have had records beyond the last saved high watermark.
-		p.lostEnd = p.Positions().End + 1
-	}
 }
 
 // awaitForSalvage reports whether done returns true within salvageWait.

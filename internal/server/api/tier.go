@@ -138,7 +138,9 @@ func recordRestoredTopic(r *network.Request, requested extension.RestoreTopic, _
 
 // restore serves call.Restore.
 func (a *ControllerAPI) restore(r *network.Request, requested extension.Restore) (extension.Restored, error) {
-	restore := controller.Restore{Finished: requested.Finished, ReplacedKeys: requested.ReplacedKeys, Revoked: requested.Revoked}
+	restore := controller.Restore{
+		Released: requested.Released, Finished: requested.Finished, ReplacedKeys: requested.ReplacedKeys, Revoked: requested.Revoked,
+	}
 	for _, c := range requested.Credentials {
 		restore.Credentials = append(restore.Credentials, metadata.NewCredentialRecord(c))
 	}

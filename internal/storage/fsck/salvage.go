@@ -71,6 +71,9 @@ func (s *salvage) run(now time.Time) ([]Loss, error) {
 	if err := s.endLastEpoch(); err != nil {
 		return nil, err
 	}
+	if err := s.markLostEnd(); err != nil {
+		return nil, err
+	}
 	losses, err := s.fillHoles(now)
 	if err != nil {
 		return losses, err
@@ -90,16 +93,33 @@ func (s *salvage) run(now time.Time) ([]Loss, error) {
 	return append(losses, Loss{Segment: segment.LogName(s.flushed), From: end, To: s.flushed}), nil
 }
 
+// lostEnd returns the offsets that follow the last intact batch.
+func (s *salvage) lostEnd() (from, to int64) {
+	from = max(s.next, s.logStart)
+	to = max(from, s.flushed)
+	for _, h := range slices.Backward(s.holes) {
+		if h.To == from {
+			from = h.From
+		}
+	}
+	return from, to
+}
+
+// markLostEnd makes a leader of this log leave a gap (P20). After a crash, the lost files may have had records beyond the saved high
+// watermark. The salvage cannot append the gap itself, because the other replicas may have those records. The file is written before
+// the segments, after which a repeated call would find no loss.
+func (s *salvage) markLostEnd() error {
+	from, to := s.lostEnd()
+	if s.dryRun || from >= to {
+		return nil
+	}
+	return vfs.WriteFileAtomic(s.fs, s.path(fmt.Sprint(extension.FileSalvagedEndPrefix, max(to, s.highWatermark))), nil)
+}
+
 // endLastEpoch begins unusedEpoch after the last intact batch, if any offsets follow that batch. The checkpoint is written before the
 // segments, so that a repeated call fills the holes in the same way.
 func (s *salvage) endLastEpoch() error {
-	lostFrom := max(s.next, s.logStart)
-	end := max(lostFrom, s.flushed)
-	for _, h := range slices.Backward(s.holes) {
-		if h.To == lostFrom {
-			lostFrom = h.From
-		}
-	}
+	lostFrom, end := s.lostEnd()
 	lostFrom = max(lostFrom, s.remoteEnd)
 	// Open rebuilds a lost checkpoint from the batches. A checkpoint with only the new epoch would prevent that.
 	lacksEarlierEpochs := s.epochs.Len() == 0 && lostFrom > s.logStart

@@ -3,6 +3,8 @@ package log
 import (
 	"math"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
@@ -39,6 +41,20 @@ func (l *Log) AppendGap(end int64, leaderEpoch int32) (from, to int64, err error
 		to += offsets
 	}
 	return from, to, l.store(data, l.batches, storeOptions{})
+}
+
+// SalvagedEnd returns the highest offset up to which a salvage has given up the end of the log, or 0 if none has.
+func (l *Log) SalvagedEnd() int64 { return l.opened.salvagedTo }
+
+// salvagedEnd is SalvagedEnd for the files of a partition directory.
+func salvagedEnd(names []string) (end int64) {
+	for _, name := range names {
+		if number, isMark := strings.CutPrefix(name, extension.FileSalvagedEndPrefix); isMark {
+			offset, _ := strconv.ParseInt(number, 10, 64) // 0 for a name that no salvage has written
+			end = max(end, offset)
+		}
+	}
+	return end
 }
 
 // isOnlyGap reports whether the segment with this state and a base offset consists of a gap.

@@ -190,6 +190,7 @@ type openedState struct {
 	localStart int64       // the local log start offset while there is no segment list yet
 	wasFuture  bool        // the directory had futureMarker
 	loaded     loadedState // durable state after a clean load
+	salvagedTo int64       // see Log.SalvagedEnd
 }
 
 // retentionState is what one retention pass leaves for the next.

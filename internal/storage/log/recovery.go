@@ -242,6 +242,7 @@ func (d *loader) prepareDir() error {
 		return errHasNote
 	}
 	l.opened.wasFuture = slices.Contains(l.opened.names, futureMarker)
+	l.opened.salvagedTo = salvagedEnd(l.opened.names)
 	l.remote = remoteUnused
 	if slices.Contains(l.opened.names, remoteMarker) {
 		l.remote = remoteMarked

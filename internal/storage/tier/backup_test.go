@@ -169,6 +169,26 @@ func TestWipedLeaderLeavesTheBackupToTheOperator(t *testing.T) {
 	}
 }
 
+func TestAGapConflictsWithUploadedRecordsOfItsOwnLeaderEpoch(t *testing.T) {
+	runBackedUp(t, 1, func(t *testing.T, c *tiertest.Cluster) {
+		c.Write(1, 10)
+		old := c.Broker(1).FS.CrashClone(vfs.LoseNothing, 0)
+		c.Write(1, 30)
+		tiertest.Settle(backupInterval)
+		c.Broker(1).FS = old
+		c.Restart(1, nil)
+		const gapEnd = 10 + extension.MinGap
+		_, err := c.Broker(1).Log().AppendAsFollower(record.NewGapBatch(10, gapEnd-1, 0), 0)
+		c.Must(err)
+		c.Elect(1)
+		tiertest.Settle(backupInterval)
+		c.ExpectProblems(1, "conflict 10-30")
+		c.KeepLocalRecords()
+		c.ExpectProblems(1)
+		c.ExpectRemote(0, gapEnd)
+	})
+}
+
 func TestOnlyAnUncleanElectionShortensTheBackup(t *testing.T) {
 	for _, unclean := range []bool{false, true} {
 		t.Run(fmt.Sprint("unclean ", unclean), func(t *testing.T) {

@@ -188,7 +188,7 @@ func (c comparison) batches(t *Trailer, data []byte, r offsetRange) error {
 		// A salvage replaces any number of batches with one empty batch, which has no record to contradict.
 		bothHaveRecords := local.Count() > 0 && remote[0].Count() > 0
 		switch {
-		case relation == history.Diverges && bothHaveRecords:
+		case relation == history.Diverges && bothHaveRecords, contradictsGap(local, remote[0]), contradictsGap(remote[0], local):
 			// Two different appends were given these offsets.
 			return c.conflictAt(max(min(local.BaseOffset(), remote[0].BaseOffset()), r.from))
 		case relation == history.Same:
@@ -203,6 +203,13 @@ func (c comparison) batches(t *Trailer, data []byte, r offsetRange) error {
 		}
 		return nil
 	})
+}
+
+// contradictsGap reports whether b is a gap, and an overlapping batch shows that the other log has no such gap. A cluster that was
+// started on old disks repeats leader epochs, so its gap can have the epoch of the records that it has lost.
+func contradictsGap(b, other record.Batch) bool {
+	isAnotherGap := other.IsGap() && other.LastOffset() != b.LastOffset()
+	return b.IsGap() && (other.Count() > 0 || isAnotherGap)
 }
 
 func (c comparison) conflictAt(offset int64) error {

@@ -49,6 +49,9 @@ type download struct {
 
 // restore lets an Elected replica lead once it has the records of source. It can be repeated after any failure.
 func (w *worker) restore(source metadata.RestoreSource) error {
+	if source.Waits {
+		return nil // the end of the wait changes the topic's configuration, which starts another round
+	}
 	d := &download{
 		worker: w, source: source, from: kafka.TopicIDPartition{TopicID: source.Topic, Partition: w.id.Partition},
 	}

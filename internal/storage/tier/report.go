@@ -39,8 +39,8 @@ func (p *Partition) report() (r extension.TierPartition, leads bool) {
 	r = extension.TierPartition{
 		Tiered: config.Enabled, BackedUp: config.BackupInterval > 0, RecoveryPoint: -1,
 		RateLimited: p.m.copyQuota.limiting(), RestoredFrom: config.Restore.Topic,
-		Downloading: role.Duty == Elected && config.Restore.Active(),
-		Topic:       p.topic, Partition: p.id.Partition, LogStart: v.LogStartOffset, RemoteEnd: -1,
+		Downloading: role.Duty == Elected && config.Restore.Active(), Waits: config.Restore.Waits,
+		Topic: p.topic, Partition: p.id.Partition, LogStart: v.LogStartOffset, RemoteEnd: -1,
 		LocalStart: v.LocalLogStartOffset, HighWatermark: v.HighWatermark, RemoteBytes: status.RemoteBytes,
 		LagBytes: status.LagBytes, LagSegments: status.LagSegments, OldestPending: -1,
 	}
