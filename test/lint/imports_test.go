@@ -165,7 +165,7 @@ var layers = []layer{
 	{"console", "chans admin/* rules report desired reassign skip payload registry search redrive events security localhttp wire metadata acl", 0},
 
 	{"node/advertise", "metadata", 0},
-	{"node/datadir", "chans vfs events record metadata authn diskspace log fsck quorum quorumrecovery group " +
+	{"node/datadir", "chans vfs events record metadata authn diskspace log fsck tier quorum quorumrecovery group " +
 		"api admin brokers advertise", 0},
 	{"node", "*", 0},
 	{"node/s3store", "tier s3 authn", 0},

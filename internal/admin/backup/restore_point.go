@@ -29,8 +29,12 @@ func CreateRestorePoint(ctx context.Context, client *kgo.Client, name string, pr
 	}
 	request := extension.CreatePoint{Name: name, Token: rand.Text()}
 	var obstacle, cause string
+	skipped := 0
 	for range admin.Attempts(ctx, admin.NoTimeout) {
-		created, err := requestRestorePoint(ctx, client, request)
+		created, err := requestRestorePoint(ctx, client, request, skipped)
+		if created.StoreFails {
+			skipped++
+		}
 		code, hasCode := errors.AsType[*kerr.Error](err)
 		rejected := (hasCode && !code.Retriable) || errors.Is(err, call.ErrNeedsStele)
 		switch {
@@ -52,9 +56,10 @@ func CreateRestorePoint(ctx context.Context, client *kgo.Client, name string, pr
 		what, cause, ctx.Err())
 }
 
-// requestRestorePoint sends the request to the broker that takes the points: the unfenced broker with the lowest ID.
+// requestRestorePoint sends the request to the unfenced broker with the lowest ID, which takes the points. It first skips
+// so many brokers that cannot use the store, and begins again after the highest ID.
 func requestRestorePoint(
-	ctx context.Context, client *kgo.Client, request extension.CreatePoint,
+	ctx context.Context, client *kgo.Client, request extension.CreatePoint, skipped int,
 ) (extension.CreatedPoint, error) {
 	cluster, err := admin.RequestCluster(ctx, admin.ViaBootstrap(client))
 	if err != nil {
@@ -63,8 +68,9 @@ func requestRestorePoint(
 	if len(cluster.Brokers) == 0 {
 		return extension.CreatedPoint{}, kerr.BrokerNotAvailable
 	}
-	lowest := slices.MinFunc(cluster.Brokers, func(a, b kmsg.DescribeClusterResponseBroker) int {
+	slices.SortFunc(cluster.Brokers, func(a, b kmsg.DescribeClusterResponseBroker) int {
 		return cmp.Compare(a.NodeID, b.NodeID)
 	})
-	return call.CreatePoint.Send(ctx, client.Broker(int(lowest.NodeID)), request)
+	taker := cluster.Brokers[skipped%len(cluster.Brokers)]
+	return call.CreatePoint.Send(ctx, client.Broker(int(taker.NodeID)), request)
 }

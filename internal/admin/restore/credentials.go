@@ -26,13 +26,9 @@ import (
 type credential = *metadata.UserScramCredentialRecord
 
 // planCredentials replaces the credentials in r.settings by those of the latest point, and sets r.outdatedFirstUsers.
-func (r *Restore) planCredentials(ctx context.Context) error {
+func (r *Restore) planCredentials(ctx context.Context, latest tier.Snapshot) error {
 	if r.o.WithoutUsers || len(r.point.Metadata.Credentials) == 0 {
 		return nil
-	}
-	latest, err := r.latestSnapshot(ctx)
-	if err != nil {
-		return err
 	}
 	current := map[metadata.ScramKey]credential{}
 	for _, c := range latest.Credentials {
@@ -64,23 +60,6 @@ func (r *Restore) planCredentials(ctx context.Context) error {
 
 func listUsers(sorted []string) string {
 	return humanize.FirstNames(slices.Compact(sorted), ", ", namesShown)
-}
-
-// latestSnapshot returns the metadata of the latest point that is not damaged.
-func (r *Restore) latestSnapshot(ctx context.Context) (tier.Snapshot, error) {
-	for _, info := range slices.Backward(r.points) {
-		if info.ID == r.point.ID {
-			break
-		}
-		point, err := r.bucket.Point(ctx, info.ID)
-		if err == nil {
-			return point.Metadata, nil
-		}
-		if !isDamage(err) {
-			return tier.Snapshot{}, fmt.Errorf("read the latest passwords: %w", err)
-		}
-	}
-	return r.point.Metadata, nil
 }
 
 // planFirstUsers finds the credentials that initial.scram.credentials has given to the empty cluster, and that the old cluster had

@@ -54,6 +54,8 @@ type Options struct {
 	ReplicationFactor int16
 	// WithoutACLs and WithoutUsers omit the ACLs and the SCRAM credentials.
 	WithoutACLs, WithoutUsers bool
+	// WithRevokedACLs restores the ACLs exactly as they were at the point, although a later point shows that some were revoked.
+	WithRevokedACLs bool
 	// WithoutRecords has topics to treat as if they had not been backed up.
 	WithoutRecords []string
 	// AcceptLoss allows a restore although Restore.Losses is not empty.

@@ -55,7 +55,7 @@ func (r *Restore) planSettings(ctx context.Context) error {
 	if r.o.WithoutUsers {
 		r.settings.Credentials = nil
 	}
-	if err := r.planCredentials(ctx); err != nil {
+	if err := r.keepRevocations(ctx); err != nil {
 		return err
 	}
 	r.describeSettings()
@@ -63,6 +63,21 @@ func (r *Restore) planSettings(ctx context.Context) error {
 		return nil
 	}
 	return r.checkAuthorizer(ctx)
+}
+
+// keepRevocations applies to r.settings the revocations that only later points have.
+func (r *Restore) keepRevocations(ctx context.Context) error {
+	if r.Point.ID == "" {
+		return nil
+	}
+	latest, err := r.bucket.LatestPoint(ctx)
+	if err != nil {
+		return fmt.Errorf("read the latest passwords and ACLs: %w", err)
+	}
+	if err := r.planACLs(ctx, latest.Metadata); err != nil {
+		return err
+	}
+	return r.planCredentials(ctx, latest.Metadata)
 }
 
 // describeSettings sets Access and the numbers of items.

@@ -80,6 +80,7 @@ func newBackupRestore(e *command.Env) *cobra.Command {
 	flags.BoolVar(&o.Rehearse, "rehearse", false, "restore into a cluster that only reads the store")
 	flags.Int16VarP(&o.ReplicationFactor, "replication-factor", "r", 0, "replicas per partition (default: as before)")
 	flags.BoolVar(&o.WithoutACLs, "without-acls", false, "do not restore the ACLs")
+	flags.BoolVar(&o.WithRevokedACLs, "with-revoked-acls", false, "with --all: also restore permissions that were revoked after the point")
 	flags.BoolVar(&o.WithoutUsers, "without-users", false, "do not restore the SCRAM credentials")
 	flags.StringSliceVar(&o.WithoutRecords, "without-records", nil, "with --all: topics to treat as not backed up")
 	flags.BoolVar(&o.AcceptLoss, "accept-loss", false, "restore although the backup lacks what the preview names")
@@ -128,6 +129,8 @@ func (c *restoreCommand) checkCombination() error {
 		return command.Usagef("--missed-by needs the names of topics, and allows only --as or --suffix to choose the new names")
 	case !c.all && len(o.WithoutRecords) > 0:
 		return command.Usagef("--without-records needs --all")
+	case o.WithRevokedACLs && (o.Copies() || o.WithoutACLs):
+		return command.Usagef("--with-revoked-acls applies to the restore of an empty cluster, and excludes --without-acls")
 	}
 	return nil
 }

@@ -6,15 +6,20 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/vfs"
+	backupcmd "github.com/stelelog/stele/internal/cli/backup"
 	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/control/quorumrecovery"
+	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/node/datadir"
+	"github.com/stelelog/stele/internal/storage/tier"
 )
 
 // NewQuorumCommand returns `stele quorum`.
@@ -63,6 +68,20 @@ func (o *stoppedNode) withStopped(cmd *cobra.Command, f func(*datadir.Stopped) e
 	return f(stopped)
 }
 
+// openStore opens the store that the node's settings name. systemd gives the node the store's credentials from
+// /etc/stele/environment, which a command that runs over ssh would lack.
+func (o *stoppedNode) openStore() (tier.Store, error) {
+	// Without the file, the store may accept the machine's cloud role. Otherwise its error says that credentials are missing.
+	variables, _ := os.ReadFile(filepath.Join(filepath.Dir(o.ConfigFile), "environment"))
+	for line := range strings.Lines(string(variables)) {
+		name, value, isAssignment := strings.Cut(strings.TrimSpace(line), "=")
+		if isAssignment && os.Getenv(name) == "" {
+			_ = os.Setenv(name, strings.Trim(value, `"'`)) // fails only for a malformed name
+		}
+	}
+	return node.OpenStore(o.parsed, vfs.OS(), backupcmd.Stores)
+}
+
 func newQuorumReport(e *command.Env) *cobra.Command {
 	var o stoppedNode
 	cmd := &cobra.Command{
@@ -96,6 +115,7 @@ and sensitive settings, so keep it private. It is valid until the node starts ag
 func newQuorumRecover(e *command.Env) *cobra.Command {
 	var o stoppedNode
 	var options datadir.RecoverOptions
+	var withoutBackup bool
 	confirm := &command.Confirmation{Question: "Rebuild the quorum with this node as its only voter?"}
 	cmd := &cobra.Command{
 		Use:   "recover REPORT...",
@@ -107,7 +127,11 @@ from standard input.
 The newest copy of the metadata in any report is used. Topics and replicas that it lacks are
 added from the disks, and the most complete replica of each partition becomes its leader. Leader
 epochs, producer IDs and broker epochs skip ahead, so that none is used twice. Changes to
-settings, ACLs and users that only the lost controllers had are lost.
+settings that only the lost controllers had are lost.
+
+If the node's settings name a bucket whose latest restore point is newer, the users, ACLs and
+applications come from that point. The bucket's credentials are read from the environment, and
+from the file "environment" beside the --config file.
 
 The replaced files are archived in the metadata directory. If the command is interrupted, run it
 again with the same reports.`,
@@ -127,6 +151,10 @@ again with the same reports.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			options.DryRun = confirm.Previewing
 			return o.withStopped(cmd, func(stopped *datadir.Stopped) error {
+				// The bucket is read only once, so that the recovery grants nothing but what its preview has shown.
+				if options.RestorePoint == nil && !withoutBackup {
+					options.RestorePoint = stopped.ReadRestorePoint(cmd.Context(), o.openStore)
+				}
 				plan, backup, err := stopped.Recover(options)
 				if err != nil {
 					return err
@@ -140,6 +168,7 @@ again with the same reports.`,
 		"the `nodes` whose disks are gone, comma separated; records that only they have are given up")
 	cmd.Flags().Int32Var(&options.AfterEpoch, "after-epoch", 0,
 		"the quorum `epoch` of the latest recovery, if all reports are of backups from before it")
+	cmd.Flags().BoolVar(&withoutBackup, "without-backup", false, "do not take users, ACLs and applications from the bucket")
 	return e.Destructive(cmd, confirm)
 }
 

@@ -40,6 +40,11 @@ type Options struct {
 	Lost []int32
 	// AfterEpoch is a quorum epoch that the cluster is known to have reached, in case no report records it.
 	AfterEpoch int32
+	// RestorePoint is nil if the cluster has no bucket.
+	RestorePoint *RestorePoint
+	// AdmitsNode reports whether a credential has the user and the password with which Node logs in to other nodes. It is only
+	// needed with a RestorePoint.
+	AdmitsNode func(*metadata.UserScramCredentialRecord) bool
 }
 
 // Plan is the new metadata, and a description of how it differs from the surviving one.
@@ -73,7 +78,8 @@ type planner struct {
 	warnedOutdated bool // see warnIfOutdated
 	old            *metadata.Image
 	next           *metadata.Delta
-	err            error // the first failure of add
+	state          metadata.ClusterState // of the new metadata
+	err            error                 // the first failure of add
 	reports        map[int32]*Report
 	// generations is how many generations the new quorum is ahead of the surviving metadata.
 	generations int64
@@ -114,7 +120,10 @@ func New(o Options) (*Plan, error) {
 	}
 	p.plan.NextProducerID = max(p.old.NextProducerID(), p.old.FirstProducerID()) + p.generations*ProducerIDGap
 	p.add(&metadata.ProducerIDsRecord{BrokerID: -1, BrokerEpoch: -1, NextProducerID: p.plan.NextProducerID})
+	p.state = p.old.ClusterState()
+	p.takeAccess(source)
 	p.pauseRetention()
+	p.add(p.state.Record())
 	p.pauseMirrors()
 	p.topics()
 	if p.err != nil {
@@ -133,9 +142,7 @@ func New(o Options) (*Plan, error) {
 // that was raised after this copy of the metadata would otherwise apply again as soon as the brokers start.
 func (p *planner) pauseRetention() {
 	latest := slices.MaxFunc(p.Reports, func(a, b Report) int { return a.Time.Compare(b.Time) })
-	state := p.old.ClusterState()
-	state.RetentionPausedUntil = latest.Time.Add(metadata.RetentionPause).UnixMilli()
-	p.add(state.Record())
+	p.state.RetentionPausedUntil = latest.Time.Add(metadata.RetentionPause).UnixMilli()
 }
 
 func (p *planner) add(rec metadata.Record) {

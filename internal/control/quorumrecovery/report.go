@@ -1,9 +1,9 @@
 // Package quorumrecovery computes the metadata of a new controller quorum after the old one has lost its majority.
 //
 // The input is one [Report] for each surviving node. The newest copy of the metadata among them may still be behind
-// the lost quorum, so [New] trusts it for settings, ACLs and users, but takes topics, replicas and leaders from the
-// brokers' disks. It also skips ahead every counter that the lost quorum may have advanced. The package does no IO.
-// docs/design/quorum-recovery.md gives the reasoning.
+// the lost quorum, so [New] trusts it for settings, but takes topics, replicas and leaders from the brokers' disks,
+// and ACLs and users from the latest restore point if that is newer. It also skips ahead every counter that the lost
+// quorum may have advanced. The package does no IO. docs/design/quorum-recovery.md gives the reasoning.
 package quorumrecovery
 
 import (

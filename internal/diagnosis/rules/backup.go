@@ -141,6 +141,32 @@ func (s *Snapshot) checkBackup() (found []Finding) {
 	return found
 }
 
+// adviseOnCutOffBroker says how to complete the backup without the only broker of f, whose requests to the store fail.
+func (s *Snapshot) adviseOnCutOffBroker(f *Finding) {
+	id := f.Nodes[0]
+	broker := s.broker(id)
+	if s.backup() == nil || len(s.Tier) < 2 || broker == nil {
+		return
+	}
+	// If the store is down for all brokers, often only the broker that takes the points notices. So the silence of the others
+	// proves nothing. But a broker that has an obstacle and no error stores incomplete points.
+	worksForOthers := false
+	for other, status := range s.Tier {
+		worksForOthers = worksForOthers || (other != id && status.Broker != nil && status.Broker.Obstacle != "")
+	}
+	maintenance := fmt.Sprint("stele broker maintenance ", id)
+	repair := fmt.Sprintf("repair broker %d's credentials for the store or its network, and run `stele broker resume %[1]d`", id)
+	switch {
+	case broker.Mode == extension.Maintenance:
+		f.Advice = repair + "; until then the other brokers back up the partitions that they have taken over"
+	case worksForOthers:
+		f.Summary = fmt.Sprintf("broker %d alone cannot use the remote store, so the backup lacks the partitions that it leads", id)
+		f.Advice, f.Fix = "this command lets the other brokers lead and back up these partitions; then "+repair, maintenance
+	default:
+		f.Advice += fmt.Sprintf("; if only broker %d is affected, `%s` lets the other brokers back up its partitions", id, maintenance)
+	}
+}
+
 // delaysBackup returns a rule that holds if a backup is overdue for the given reason, and the cause is connected to it.
 func delaysBackup(delay *backupDelay, connected func(cause, effect *Finding) bool) func(cause, effect *Finding) bool {
 	return func(cause, effect *Finding) bool { return effect.backupDelay == delay && connected(cause, effect) }

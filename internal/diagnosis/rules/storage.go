@@ -240,5 +240,8 @@ func (s *Snapshot) checkUploads() []Finding {
 	}
 	slices.SortFunc(f.Partitions, kafka.TopicPartition.Compare)
 	f.Evidence = append(f.Evidence, byTopic(f.Partitions)...)
+	if failing && len(f.Nodes) == 1 {
+		s.adviseOnCutOffBroker(&f)
+	}
 	return f.ifAnyNode()
 }

@@ -157,7 +157,9 @@ type RecoverOptions struct {
 	Reports    []quorumrecovery.Report
 	Lost       []int32
 	AfterEpoch int32
-	DryRun     bool
+	// RestorePoint is the result of ReadRestorePoint.
+	RestorePoint *quorumrecovery.RestorePoint
+	DryRun       bool
 }
 
 // Recover makes this controller the only voter of a new quorum, with metadata that is rebuilt from the reports. backup
@@ -171,7 +173,7 @@ func (s *Stopped) Recover(o RecoverOptions) (plan *quorumrecovery.Plan, backup s
 	directory := kafka.NewUUID(rand.Reader)
 	plan, err = quorumrecovery.New(quorumrecovery.Options{
 		ClusterID: d.ClusterID, Node: d.id, Directory: directory, Reports: o.Reports, Lost: o.Lost,
-		AfterEpoch: o.AfterEpoch,
+		AfterEpoch: o.AfterEpoch, RestorePoint: o.RestorePoint, AdmitsNode: s.admitsNode,
 	})
 	if err != nil {
 		return nil, "", err

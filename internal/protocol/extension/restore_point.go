@@ -67,4 +67,6 @@ type CreatedPoint struct {
 	// ID is empty until the point is in the store. Until then, Obstacle says why the last attempt has failed, if one has.
 	ID       string `json:"id,omitempty"`
 	Obstacle string `json:"obstacle,omitempty"`
+	// StoreFails is set if this broker cannot use the store. The client then asks the broker with the next higher ID.
+	StoreFails bool `json:"storeFails,omitempty"`
 }

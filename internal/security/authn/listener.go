@@ -120,6 +120,17 @@ func (l *Listener) module(ld *loader, settings config.Layers, mechanism string) 
 	}, mechanism)
 }
 
+// AcceptsNode reports whether a credential accepts the user and the password with which a node's static settings make the node log in
+// on a listener, with a SASL mechanism.
+func AcceptsNode(credential *metadata.UserScramCredentialRecord, static *config.Broker, listener, mechanism string) bool {
+	l := &Listener{o: ListenerOptions{Name: strings.ToUpper(listener)}}
+	m, err := l.module(newLoader(Env{}.withDefaults()), config.Layers{Static: static}, mechanism)
+	if err != nil || m.options["username"] != credential.Name {
+		return false
+	}
+	return credential.Accepts(StoredKey(credential.Mechanism, m.options["password"], credential.Salt, credential.Iterations))
+}
+
 func (l *Listener) loadServer(ld *loader, settings config.Layers, next, previous *loaded) (s *Server, err error) {
 	v := settings.Listener(l.o.Name, "")
 	s = &Server{MaxMessage: v.Int(config.SASLServerMaxReceiveSize), mechanisms: map[string]enabledMechanism{}}

@@ -52,6 +52,8 @@ type Service struct {
 	slowest time.Duration
 	// isSubstitute is set while this broker takes the points in place of the taker. Only the goroutine of Run changes it.
 	isSubstitute atomic.Bool
+	// storeAwaitedSince is nil unless this broker is reading or writing the restore points.
+	storeAwaitedSince atomic.Pointer[time.Time]
 
 	mu            sync.Mutex
 	request       *request // nil unless a request awaits its answer
@@ -80,12 +82,13 @@ func (s *Service) Run(ctx context.Context) {
 	watching.Go(func() { s.sendHeartbeats(ctx) })
 	var watch storeWatch
 	for chans.Sleep(ctx, min(checkInterval, s.interval()/10)) {
-		s.isSubstitute.Store(s.mustSubstitute(ctx, &watch))
+		// A client turns to this broker if the brokers with lower IDs cannot use the store.
+		isAsked := !s.isTaker() && s.pendingRequest() != nil
+		s.isSubstitute.Store(isAsked || s.mustSubstitute(ctx, &watch))
 		if s.takesPoints() {
 			s.takePoints(ctx, watch.latest)
 			watch = storeWatch{}
 		}
-		s.answer(s.pendingRequest(), extension.CreatedPoint{Obstacle: "another broker takes the restore points now"}, nil)
 	}
 }
 
@@ -136,7 +139,7 @@ func (s *Service) interval() time.Duration {
 // Step serves call.PointStep. It fails if the step does not follow the previous step of the same attempt.
 func (s *Service) Step(ctx context.Context, step extension.PointStep) (extension.PointStepResult, error) {
 	result, err := s.participant.step(ctx, step)
-	if err == nil && !s.isTaker() {
+	if err == nil {
 		s.noteStep(step)
 	}
 	return result, err
@@ -170,13 +173,10 @@ func (s *Service) Create(ctx context.Context, asked extension.CreatePoint) (none
 		return none, fmt.Errorf("the token must have 1 to %d bytes", maxTokenBytes)
 	case !s.backsUp():
 		return none, ErrBackupOff
-	case !s.isTaker():
-		// The client's list of brokers differs from this broker's list for a moment after a broker has started or stopped.
-		return extension.CreatedPoint{Obstacle: fmt.Sprintf("broker %d does not take the restore points", s.o.BrokerID)}, nil
 	}
 	r := s.submit(asked)
 	if r.CreatePoint != asked {
-		return extension.CreatedPoint{Obstacle: "restore point " + r.Name + " is being taken first"}, nil
+		return extension.CreatedPoint{Obstacle: "restore point " + r.Name + " is being taken first", StoreFails: s.storeHangs()}, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, createWait)
 	defer cancel()
@@ -184,8 +184,13 @@ func (s *Service) Create(ctx context.Context, asked extension.CreatePoint) (none
 	case <-r.done:
 		return r.result, r.rejection
 	case <-ctx.Done():
-		return extension.CreatedPoint{Obstacle: s.Status().Obstacle}, nil
+		return extension.CreatedPoint{Obstacle: s.Status().Obstacle, StoreFails: s.storeHangs()}, nil
 	}
+}
+
+func (s *Service) storeHangs() bool {
+	since := s.storeAwaitedSince.Load()
+	return since != nil && time.Since(*since) > storeWait
 }
 
 // submit returns the request that is in progress. If there is none, it starts a request for asked.

@@ -9,6 +9,7 @@ import (
 
 // If only the taker cannot reach the store, nothing in the metadata shows that. So while the backup is overdue, the other brokers watch
 // the points in the store. If those stop changing, the next broker takes the points as a substitute, until another broker stores one.
+// A broker also becomes a substitute at once if a client asks it for a point.
 // Two takers at once are safe, because PointWriter.Add fails if a point was added since its Begin.
 
 // storeWatch is a broker's observation of the stored points while the backup is overdue. The zero value has observed nothing.

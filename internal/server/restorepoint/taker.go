@@ -24,6 +24,8 @@ const (
 	maxPause   = 5 * time.Second
 	// maxErrorPause is the longest time until the store or the controller is tried again.
 	maxErrorPause = 10 * time.Second
+	// storeWait is how long a client waits for this broker's store. A request to the store times out later than most commands.
+	storeWait = 5 * time.Second
 )
 
 // uploadTime returns the part of an interval that is set aside for uploads. With an interval of five minutes, the point
@@ -79,8 +81,8 @@ func (t *taker) takeIfDue(ctx context.Context, r *request) {
 	if current != t.planned {
 		t.planned, t.due = current, time.Time{}
 	}
-	// A restore takes the passwords from the latest point, which must not have a revoked password for long (P22).
-	if t.o.Credentials && t.seen != nil && hasChangedPassword(t.seen, img) {
+	// A restore and a quorum recovery learn of revocations from the latest point, which must not lack one for long (P22).
+	if t.seen != nil && (hasRevokedACL(t.seen, img) || (t.o.Credentials && hasChangedPassword(t.seen, img))) {
 		t.due = time.Time{}
 	}
 	t.seen = img
@@ -88,9 +90,9 @@ func (t *taker) takeIfDue(ctx context.Context, r *request) {
 		return
 	}
 	// A substitute goes on only for as long as it stores each point that is due. Otherwise the next broker gets its turn.
-	before := t.expected
+	before, wasDue := t.expected, !time.Now().Before(t.due)
 	defer func() {
-		if t.expected == before {
+		if wasDue && t.expected == before {
 			t.isSubstitute.Store(false)
 		}
 	}()
@@ -109,8 +111,24 @@ func (t *taker) takeIfDue(ctx context.Context, r *request) {
 		t.pause = backoff.Next(t.pause, firstPause, min(maxErrorPause, current.interval/2))
 		t.due = time.Now().Add(t.pause)
 		t.setObstacle(err.Error())
-		t.answer(r, extension.CreatedPoint{Obstacle: err.Error()}, nil)
+		_, storeFails := errors.AsType[storeError](err)
+		t.answer(r, extension.CreatedPoint{Obstacle: err.Error(), StoreFails: storeFails}, nil)
 	}
+}
+
+// storeError is a failure of this broker to read or write the restore points.
+type storeError struct{ error }
+
+// useStore calls f, and lets Create see if the store fails or hangs.
+func (t *taker) useStore(f func() error) error {
+	t.storeAwaitedSince.Store(new(time.Now()))
+	defer t.storeAwaitedSince.Store(nil)
+	err := f()
+	// A conflict shows only that another broker has stored a point meanwhile.
+	if err == nil || errors.Is(err, tier.ErrConflict) {
+		return err
+	}
+	return storeError{err}
 }
 
 // hasChangedPassword reports whether a SCRAM credential of an earlier image was deleted or changed.
@@ -121,6 +139,19 @@ func hasChangedPassword(earlier, later *metadata.Image) bool {
 		}
 	}
 	return false
+}
+
+// hasRevokedACL reports whether an ALLOW of an earlier image was deleted, or a DENY was added.
+func hasRevokedACL(earlier, later *metadata.Image) bool {
+	hasMore := func(img, other *metadata.Image, permission int8) bool {
+		for id, acl := range img.ACLs().All() {
+			if _, isInBoth := other.ACLs().Get(id); !isInBoth && acl.PermissionType == permission {
+				return true
+			}
+		}
+		return false
+	}
+	return earlier != later && (hasMore(earlier, later, metadata.ACLAllow) || hasMore(later, earlier, metadata.ACLDeny))
 }
 
 // needsPoints reports whether the cluster has anything to record.
@@ -136,10 +167,10 @@ func (t *taker) needsPoints(ctx context.Context) bool {
 
 // takePoint stores a point, complete or not, and plans the next point. It answers r unless it fails.
 func (t *taker) takePoint(ctx context.Context, r *request) error {
-	if err := t.writer.Begin(ctx); err != nil {
+	if err := t.useStore(func() error { return t.writer.Begin(ctx) }); err != nil {
 		return err
 	}
-	if isRelieved := !t.isTaker() && latestOf(t.writer.Points()) != t.expected; isRelieved {
+	if isRelieved := !t.isTaker() && latestOf(t.writer.Points()) != t.expected; isRelieved && r == nil {
 		return nil
 	}
 	t.o.Tier.SendHeartbeat(ctx) // a restore waits much longer for an owner that has points, but no heartbeat
@@ -163,7 +194,7 @@ func (t *taker) takePoint(ctx context.Context, r *request) error {
 	if r != nil && point.Complete {
 		point.Name, point.Token = r.Name, r.Token
 	}
-	err = t.writer.Add(ctx, point)
+	err = t.useStore(func() error { return t.writer.Add(ctx, point) })
 	t.noteStoredPoints()
 	a.finish(ctx)
 	if err != nil {

@@ -19,7 +19,8 @@ import (
 //	<cluster id>/cluster/points/<store epoch>-<sequence>   a Point, which only Bucket.Erase changes
 //	<cluster id>/cluster/points/index                      the PointInfo of each point
 //
-// The index saves reading thousands of points to list them. If it is lost, only UnchangedUntil and ExpiresFrom are lost.
+// The index saves reading thousands of points to list them. If it is lost, only ExpiresFrom and the time for which each
+// point has stayed current are lost.
 const (
 	pointsPrefix   = "points/"
 	pointIndexName = pointsPrefix + "index"
@@ -36,6 +37,10 @@ type PointInfo struct {
 	// UnchangedUntil is the latest time at which the cluster was seen to be as it was at Time. It is at least Time.
 	UnchangedUntil int64 `json:"unchangedUntil"`
 	Incarnation    int64 `json:"incarnation,omitempty"`
+	// MetadataEpoch and MetadataEnd are the quorum epoch and the end offset of the metadata at UnchangedUntil. They are 0 in a
+	// point of release 0.1.0.
+	MetadataEpoch int32 `json:"metadataEpoch,omitempty"`
+	MetadataEnd   int64 `json:"metadataEnd,omitempty"`
 	// IntervalMs is the longest time that was meant to pass from UnchangedUntil to the next point. In the index it grows
 	// when the next points are thinned out.
 	IntervalMs int64 `json:"intervalMs"`
@@ -135,9 +140,26 @@ func (b Bucket) Point(ctx context.Context, id string) (*Point, error) {
 	for _, info := range indexed {
 		if info.ID == id {
 			point.UnchangedUntil = max(point.UnchangedUntil, info.UnchangedUntil)
+			if info.MetadataEnd > point.MetadataEnd {
+				point.MetadataEpoch, point.MetadataEnd = info.MetadataEpoch, info.MetadataEnd
+			}
 		}
 	}
 	return point, nil
+}
+
+// LatestPoint reads the latest restore point that is not damaged, complete or not. It returns ErrNotFound if there is none.
+func (b Bucket) LatestPoint(ctx context.Context) (*Point, error) {
+	points, err := b.Points(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, info := range slices.Backward(points) {
+		if point, err := b.Point(ctx, info.ID); !damaged(err) {
+			return point, err
+		}
+	}
+	return nil, fmt.Errorf("the bucket has no restore point of cluster %s (%w)", b.ClusterID, ErrNotFound)
 }
 
 // pointAsTaken is Point with UnchangedUntil equal to Time.

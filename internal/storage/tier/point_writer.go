@@ -235,6 +235,7 @@ func (w *PointWriter) withPoint(ctx context.Context, point *Point) ([]PointInfo,
 		if err == nil && point.Name == "" && point.sameState(stored) {
 			point.ID = latest.ID
 			latest.UnchangedUntil = max(latest.Time, point.Time)
+			latest.MetadataEpoch, latest.MetadataEnd = point.MetadataEpoch, point.MetadataEnd
 			return points, nil
 		}
 		_, sequence, _ = parsePointID(latest.ID)

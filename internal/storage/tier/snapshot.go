@@ -49,6 +49,7 @@ func (m *Manager) NewPoint(img *metadata.Image, credentials bool) *Point {
 	settings := m.o.Settings(img)
 	point := &Point{Metadata: snapshotOf(img, settings, credentials)}
 	point.Incarnation = settings.Incarnation
+	point.MetadataEpoch, point.MetadataEnd = img.Epoch(), img.Offset()+1
 	point.WithoutBackup = settings.BackupInterval == 0
 	for _, topic := range point.Metadata.Topics {
 		if topic.HasRecords() && !kafka.OwnedByCluster(topic.Name) {

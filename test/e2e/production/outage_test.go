@@ -3,6 +3,7 @@
 package production
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -54,13 +55,24 @@ func TestCopiesOfTheDisksArePutBack(t *testing.T) {
 	run(t, withoutDeployment, func(c *production.Cluster) {
 		c.AllowMessages("remote-conflict")
 		c.AwaitSync(east)
+		const sensorReads = " --allow-principal User:sensor --operation Read --topic ledger"
+		c.Sh("stele acl add" + sensorReads)
 		copied := time.Now()
 		c.Suite.During("the copying", func() { c.Follow("quorum-loss.md", "Copy the disks") })
+		c.Sh("stele acl remove --yes" + sensorReads)
 		c.Sh("stele backup create after-the-copies")
 		c.Destroy(east.Hosts...)
 		c.Suite.AcrossFailover(func() time.Time {
-			c.Follow("quorum-loss.md", "Put the copies back", "stele quorum", "sudo -u stele stele quorum",
+			plan := c.Follow("quorum-loss.md", "Put the copies back", "stele quorum", "sudo -u stele stele quorum",
 				"stele log", "sudo -u stele stele log")
+			if want := "the backup removes ACLs of User:sensor"; !strings.Contains(plan, want) {
+				c.Errorf("want %q in the plan:\n%s", want, plan)
+			}
+			plan = c.Sh("cat node*.json | ssh node1 sudo -u stele stele quorum recover --dry-run --without-backup " +
+				"--config /etc/stele/server.properties -")
+			if strings.Contains(plan, "the backup") {
+				c.Errorf("want nothing from the backup in the plan:\n%s", plan)
+			}
 			startAfterRecovery(c)
 			return copied
 		})
