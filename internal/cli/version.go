@@ -12,7 +12,7 @@ import (
 )
 
 // lastRelease is the newest version in the changelog. A build that knows no tag says that it follows this version.
-const lastRelease = "0.1.0"
+const lastRelease = "0.2.0"
 
 // These are set with -ldflags -X: release by `make release`, with the version, commit and date, and described by
 // `make build`, with the output of git describe. That is only a commit if the clone has no tags.
@@ -24,8 +24,8 @@ func newVersionCommand(e *command.Env) *cobra.Command {
 		Short: "Show the version of this program",
 		Long: `Show the version of this program. stele broker list shows the version of each broker.
 
-A build between two releases names the release that it follows, and its commit. 0.1.0-12-g1a2b3c4d is
-12 commits after 0.1.0, and 0.1.0+g1a2b3c4d is an unknown number. "-dirty" marks uncommitted changes.`,
+A build between two releases names the release that it follows, and its commit. 0.2.0-12-g1a2b3c4d is
+12 commits after 0.2.0, and 0.2.0+g1a2b3c4d is an unknown number. "-dirty" marks uncommitted changes.`,
 		Example: "  stele version\n  stele version --output json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {

@@ -5,7 +5,7 @@
 //
 // Record a new version's directories, bucket and messages with that version's code:
 //
-//	go test ./test/compat/golden -run TestWrite -update=v0.2.0
+//	go test ./test/compat/golden -run TestWrite -update=v0.3.0
 //
 // That fails for a version that exists. One directory was written by Apache Kafka (see kafka/record) and tests
 // takeover.
