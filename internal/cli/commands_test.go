@@ -85,7 +85,7 @@ func TestTopics(t *testing.T) {
 		"choose another name")
 	fails(t, 1, []string{"topic", "create", "no/slash"}, "INVALID_TOPIC_EXCEPTION", "use letters")
 	fails(t, 1, []string{"topic", "create", "t-wide", "-r", "3"}, "INVALID_REPLICATION_FACTOR",
-		"stele cluster describe")
+		"stele broker list")
 	fails(t, 1, []string{"topic", "describe", "t-nowhere"}, "UNKNOWN_TOPIC_OR_PARTITION", "stele topic list")
 	ok(t, "", "topic", "delete", "--yes", "t-orders")
 	fails(t, 1, []string{"topic", "delete", "--yes", "t-orders"}, "UNKNOWN_TOPIC_OR_PARTITION")

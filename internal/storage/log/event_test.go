@@ -28,7 +28,7 @@ func TestRollbackMessagesAreRateLimited(t *testing.T) {
 	if _, err := x.try(batch(1, 200, ts0), 0, AppendOptions{}); !IsFull(err) {
 		t.Fatalf("append on a full disk: %v", err)
 	}
-	if reported := strings.Count(lines.String(), "append rolled back"); reported != 2 ||
+	if reported := strings.Count(lines.String(), "reason=append-rolled-back"); reported != 2 ||
 		!strings.Contains(lines.String(), "suppressed=99") {
 		t.Errorf("%d lines:\n%s", reported, lines.String())
 	}
