@@ -41,7 +41,7 @@ func TestLogDumpAndVerify(t *testing.T) {
 	n.Stop()
 	local := func(args ...string) result { return runAt("127.0.0.1:1", "", args...) }
 
-	if r := local("log", "verify", dir); r.status != 0 || !strings.Contains(r.out, "every invariant holds") {
+	if r := local("log", "verify", dir); r.status != 0 || !strings.Contains(r.out, "No problem was found") {
 		t.Errorf("%+v", r)
 	}
 	if r := local("log", "verify", filepath.Join(dir, "t-0"), "-o", "json"); r.status != 0 ||

@@ -16,7 +16,7 @@ func TestATrimNamesTheGroupsThatLoseRecords(t *testing.T) {
 	n.await("group reset-offsets workers --share --topic orders --to 1 --yes", 0)
 	n.expect("group reset-offsets finished --topic orders --to latest --yes", 0)
 	preview := n.expect("topic trim orders --before -90m", 2, "up to 4 records from 2 partitions", "billing consumer 4",
-		"workers share 2", "cannot be undone", "that you may describe")
+		"workers share 2", "cannot be undone", "that your login may see")
 	n.expect("topic trim orders --before 2200-01-01", 2, "is in the future")
 	if strings.Contains(preview, "finished") {
 		t.Errorf("want no mention of a group that loses nothing:\n%s", preview)
@@ -60,7 +60,7 @@ func TestASettingThatDeletesRecordsNeedsConfirmation(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithOrders(t, 2, "log.retention.minutes=150", "log.initial.task.delay.ms=3600000")
 	n.expect("config set --all-brokers log.retention.ms=5400000", 2, "Topic orders would lose up to 4 of its 6 records",
-		"that you may describe")
+		"that your login may see")
 	n.expect("topic alter orders --config retention.ms=1", 2, "keeps records for less than a second")
 	n.expect("topic alter orders --config retention.ms=-1", 0, "altered")
 	for line, loss := range map[string]string{

@@ -159,7 +159,7 @@ func TestLogOfARunningNode(t *testing.T) {
 	partition := filepath.Join(shared.dir, "t-running-0")
 	for _, dir := range []string{shared.dir, partition} {
 		if out := ok(t, "", "log", "verify", dir); !strings.Contains(out, shared.dir+" is in use by a running node") ||
-			!strings.Contains(out, "every invariant holds") {
+			!strings.Contains(out, "No problem was found") {
 			t.Errorf("%s", out)
 		}
 	}

@@ -126,7 +126,7 @@ func DownloadingPartitions(
 }
 
 // ErrNoStore matches the error of StoreSettings for a cluster without a remote store.
-var ErrNoStore = errors.New("no remote.log.storage.url")
+var ErrNoStore = errors.New("no bucket for a backup (remote.log.storage.url)")
 
 // StoreSettings returns the cluster ID, and a broker's settings that locate the remote store as name=value.
 func StoreSettings(ctx context.Context, client *kgo.Client) (clusterID string, settings []string, err error) {

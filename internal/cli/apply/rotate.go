@@ -79,6 +79,9 @@ func (c *rotateCommand) chooseUsers(names []string) (users []desired.User, _ err
 	if c.all == (len(names) > 0) {
 		return nil, command.Usagef("name the users, or pass --all")
 	}
+	if _, err := os.Stat(c.path); errors.Is(err, os.ErrNotExist) {
+		return nil, command.Usagef("there is no file %s; pass the cluster.yaml that declares the users with --file", c.path)
+	}
 	if err := c.explain(c.load(os.Getenv)); err != nil {
 		return nil, err
 	}

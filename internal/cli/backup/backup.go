@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/cli/command"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -109,7 +110,7 @@ func showTierStatus(e *command.Env, status backup.TierStatus) error {
 	} else if backup != nil {
 		e.PrintSentence(backup.Describe(time.Now()))
 	} else if len(status.Brokers) > 0 && len(status.Missing) == 0 {
-		e.PrintLine("Nothing is being backed up: the backup needs a store and remote.log.backup.interval.ms.")
+		e.PrintLine("Nothing is being backed up. To turn the backup on, see %show-to/backup/.", rules.DocsURL)
 	}
 	if backup != nil && backup.Obstacle != "" {
 		e.PrintLine("The last attempt at a restore point was not complete: %s.", backup.Obstacle)
@@ -312,7 +313,7 @@ func openBucket(e *command.Env, cmd *cobra.Command, f storeFlags) (b tier.Bucket
 			clusterID, settings, err = backup.StoreSettings(ctx, client)
 			return err
 		}); err != nil {
-			return b, fmt.Errorf("%w; to name the store, pass --url", err)
+			return b, fmt.Errorf("%w; if a backup exists, pass its address with --url", err)
 		}
 	}
 	return f.open(cmd.Context(), clusterID, settings)

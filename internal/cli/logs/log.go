@@ -92,7 +92,7 @@ func verify(ctx context.Context, e *command.Env, dirs []string) error {
 		return fmt.Errorf("log verify: %d problems in %d partitions of %s", len(view.Problems), view.Partitions,
 			strings.Join(dirs, ", "))
 	}
-	e.PrintLine("%s, every invariant holds", humanize.Plural(view.Partitions, "partition"))
+	e.PrintLine("No problem was found in %s.", humanize.Plural(view.Partitions, "partition"))
 	return nil
 }
 

@@ -73,7 +73,7 @@ func showMirrors(e *command.Env, mirrors mirror.Mirrors) error {
 	}
 	printHandovers(e, mirrors)
 	if len(mirrors.Links)+len(mirrors.Topics) == 0 {
-		e.PrintLine("This cluster mirrors nothing that you may describe. `stele mirror create` starts a link.")
+		e.PrintLine("This cluster mirrors nothing, or nothing that your login may see. `stele mirror create` starts a link.")
 	}
 	rest := slices.Clone(mirrors.Topics)
 	var errs []error

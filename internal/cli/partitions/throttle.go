@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/admin/reassign"
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/cli/command"
 )
 
@@ -69,11 +70,17 @@ func showRates(ctx context.Context, e *command.Env, r *reassign.Reassigner, l *r
 	}
 	text := func(rate int64) string {
 		if rate < 0 {
-			return "-"
+			return "unlimited"
 		}
 		return cmp.Or(reassign.Rate(rate).String(), "paused")
 	}
-	t := command.Table{Header: []string{"BROKER", "LEADER RATE", "FOLLOWER RATE"}}
+	limited := command.Count(rates, func(b reassign.BrokerRates) bool { return b.Leader >= 0 || b.Follower >= 0 })
+	if limited == 0 {
+		e.PrintLine("No broker limits the speed at which it copies the partitions that move.")
+	} else {
+		e.PrintLine("Partitions that move are copied at a limited speed on %s.", humanize.Plural(limited, "broker"))
+	}
+	t := command.Table{Header: []string{"BROKER", "SENDS UP TO", "RECEIVES UP TO"}}
 	for _, b := range rates {
 		t.Add(b.Broker, text(b.Leader), text(b.Follower))
 	}

@@ -180,7 +180,7 @@ func previewConfigs(
 		return err
 	}
 	if topics.ConfigLossesMayOmitTopics(client, target, changes) {
-		fmt.Fprintln(e.Err, "note: only the topics that you may describe were checked for records that this deletes")
+		fmt.Fprintln(e.Err, "note: only the topics that your login may see were checked for records that this deletes")
 	}
 	if confirm.ProceedsIfHarmless(len(losses) == 0) {
 		return nil

@@ -50,6 +50,9 @@ func showProducers(e *command.Env, view transactions.TopicProducers) error {
 	})
 	e.PrintLine("Found %s of topic %s, %d with an open transaction.", humanize.Plural(len(producers), "producer"),
 		view.Topic, open)
+	if open > 0 {
+		e.PrintLine("A transaction is normally open for seconds. `stele doctor` says whether one holds up a consumer.")
+	}
 	if !e.ListsAll(len(view.Producers)) {
 		defer e.PrintVerboseHint()
 		return e.ShowFirstRows(producerOverview(producers))
@@ -91,7 +94,7 @@ func producerOverview(producers [][]transactions.Producer) command.Table {
 	slices.SortStableFunc(rows, func(a, b overview) int {
 		return cmp.Or(cmp.Compare(len(b.openIn), len(a.openIn)), cmp.Compare(b.lastTimestamp, a.lastTimestamp))
 	})
-	t := command.Table{Header: []string{"  PRODUCER", "EPOCH", "LAST TIME", "OPEN IN", "PARTITIONS"}}
+	t := command.Table{Header: []string{"  PRODUCER", "EPOCH", "LAST TIME", "OPEN IN PARTITIONS", "ALL PARTITIONS"}}
 	for _, row := range rows {
 		t.Add(fmt.Sprint("  ", row.id), row.epoch, humanize.Timestamp(row.lastTimestamp),
 			humanize.Text(command.PartitionRanges(row.openIn)), command.PartitionRanges(row.partitions))

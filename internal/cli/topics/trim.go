@@ -102,9 +102,9 @@ func showTrim(e *command.Env, trim *topics.Trim, isPreview bool) error {
 		groups.Add("  "+group.Group, group.Type, group.Records)
 	}
 	if len(trim.Groups) > 0 {
-		e.PrintLine("Of the groups that you may describe, these have not consumed all of them:")
+		e.PrintLine("Of the groups that your login may see, these have not consumed all of them:")
 	} else if trim.Missing == nil {
-		e.PrintLine("No group that you may describe is still waiting for these records.")
+		e.PrintLine("No group that your login may see is still waiting for these records.")
 	}
 	if err := e.ShowFirstRows(groups); err != nil {
 		return err

@@ -186,7 +186,8 @@ func CheckMirrorSettings(settings extension.MirrorSettings) *Error {
 			return errorf(ErrInvalidRequest, "a pattern of the link is no regular expression: %.300v", err)
 		}
 	}
-	if selects := settings.Topics != "" || settings.Groups != "" || settings.ACLs; settings.Standby && selects {
+	hasSelection := settings.Topics != "" || settings.Groups != "" || settings.ACLs
+	if settings.Standby && hasSelection {
 		return errorf(ErrInvalidRequest, "a standby has all topics, groups and ACLs; leave out --topics, --groups and --acls")
 	}
 	if settings.RetentionMs != 0 && settings.RetentionMs < time.Second.Milliseconds() {

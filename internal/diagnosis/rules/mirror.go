@@ -120,7 +120,7 @@ func (l mirrorLink) emptiedSource() Finding {
 	}
 	f.Summary = fmt.Sprintf("the source of the link %s has lost its topics, so their records are only in this cluster", l.Name)
 	if 2*gone > len(l.topics) {
-		f.Evidence = []string{fmt.Sprintf("the source has responded without %d of the link's %s", gone, humanize.Plural(len(l.topics), "topic"))}
+		f.Evidence = []string{fmt.Sprintf("the link copies %s, and the source no longer has %d", humanize.Plural(len(l.topics), "topic"), gone)}
 	}
 	return f
 }

@@ -20,9 +20,11 @@ func (l mirrorLink) impairedPoint() Finding {
 func (l mirrorLink) unfinishedPromotion() Finding {
 	f := Finding{
 		Check: MirrorPromotionUnfinished, Severity: Critical,
-		Summary: fmt.Sprintf("a forced promotion of the link %s is unfinished", l.Name),
-		Advice: "unless it is still running, repeat the command stele mirror promote --force; to follow the source again " +
-			"instead, run stele mirror follow",
+		Summary: fmt.Sprintf("somebody has begun to move applications to this cluster (a forced promotion of the link %s), "+
+			"and has not finished", l.Name),
+		Advice: fmt.Sprintf("ask whether that person's command is still running; if not, `stele mirror promote %s --force` finishes "+
+			"the move, so that applications can write here; if they are to stay at the source, `stele mirror follow` makes this "+
+			"cluster a copy again", operand(l.Name)),
 	}
 	for _, t := range l.topics {
 		if t.State == extension.MirrorPromoting {

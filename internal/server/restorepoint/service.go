@@ -155,7 +155,7 @@ type request struct {
 }
 
 // ErrBackupOff is the error of Create in a cluster without backup.
-var ErrBackupOff = errors.New("backup is off; remote.log.backup.interval.ms turns it on")
+var ErrBackupOff = errors.New("this cluster has no backup; set up a bucket and remote.log.backup.interval.ms, as the guide to backups shows")
 
 const (
 	// createWait keeps a response to call.CreatePoint well within a client's request timeout.
