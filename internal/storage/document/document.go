@@ -2,7 +2,8 @@
 //
 //	{"version":1,"crc32c":3808858755,"body":123456789}
 //
-// The version is the extension.FormatLevel that a reader needs. The checksum covers the bytes of the body.
+// The version is the extension.FormatLevel that a reader needs. At the first level, the checksum covers only the bytes of the body.
+// Every later level must also include the version in its checksum, or Decode takes its documents for damaged ones.
 package document
 
 import (
@@ -45,11 +46,17 @@ func Decode(data []byte, v any) error {
 	if e.Version < extension.FirstFormatLevel {
 		return fmt.Errorf("%w: it has no format version", ErrCorrupt)
 	}
+	sum := crc32.Checksum(e.Body, castagnoli)
+	hasFirstChecksum := len(e.Body) > 0 && sum == e.CRC32C
+	if hasFirstChecksum && e.Version != extension.FirstFormatLevel {
+		// One flipped bit turns version 1 into 3, 5 or 9. If that passed for a later release, nobody would repair the document.
+		return fmt.Errorf("%w: its format version %d is damaged", ErrCorrupt, e.Version)
+	}
 	if err := e.Version.Check(); err != nil {
 		// This is not ErrCorrupt, or a leader would replace the intact manifest of a later release.
 		return err
 	}
-	if sum := crc32.Checksum(e.Body, castagnoli); sum != e.CRC32C {
+	if sum != e.CRC32C {
 		return fmt.Errorf("%w: checksum is %08x, want %08x", ErrCorrupt, sum, e.CRC32C)
 	}
 	if err := json.Unmarshal(e.Body, v); err != nil {

@@ -1,6 +1,7 @@
 package document
 
 import (
+	"bytes"
 	"errors"
 	"slices"
 	"strings"
@@ -21,11 +22,15 @@ func TestDocumentKeepsItsStoredBytes(t *testing.T) {
 	}
 }
 
-func TestEveryDamagedByteOfADocumentIsDetected(t *testing.T) {
+func TestEveryDamagedBitOfADocumentIsDetected(t *testing.T) {
 	data := Encode(map[string]any{"object": "a", "offsets": []int{5, 9}})
-	for i := range data {
+	body := bytes.LastIndexByte(data, '{')
+	for bit := range 8 * len(data) {
 		damaged := slices.Clone(data)
-		damaged[i] ^= 1
+		damaged[bit/8] ^= 1 << (bit % 8)
+		if changesOnlyTheCaseOfAKey := bit/8 < body && bytes.EqualFold(damaged, data); changesOnlyTheCaseOfAKey {
+			continue // the frame means the same
+		}
 		if err := Decode(damaged, new(any)); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: got %v, want ErrCorrupt", damaged, err)
 		}
@@ -33,8 +38,10 @@ func TestEveryDamagedByteOfADocumentIsDetected(t *testing.T) {
 }
 
 func TestDocumentOfALaterLevelIsRejectedButNotCorrupt(t *testing.T) {
-	err := Decode([]byte(`{"version":9}`), new(any))
-	if err == nil || errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "format level 9") {
-		t.Errorf("got %v, want an error that names level 9 and is not ErrCorrupt", err)
+	for _, later := range []string{`{"version":9}`, `{"version":9,"crc32c":5,"body":123456789}`} {
+		err := Decode([]byte(later), new(any))
+		if err == nil || errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "format level 9") {
+			t.Errorf("%s: got %v, want an error that names level 9 and is not ErrCorrupt", later, err)
+		}
 	}
 }
