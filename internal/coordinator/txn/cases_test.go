@@ -166,9 +166,22 @@ func TestRetriedEndTxnGetsTheSameResponse(t *testing.T) {
 	r.mark()
 	r.want("again", r.end("tx", 4000, 0, Version2, true), "(4000,1)")
 	r.want("again as abort", r.end("tx", 4000, 0, Version2, false), "48")
-	r.want("nothing added, commit", r.end("tx", 4000, 1, Version2, true), "48")
+	r.want("nothing added, commit", r.end("tx", 4000, 1, Version2, true), "51")
+	r.want("nothing added, commit again", r.end("tx", 4000, 1, Version2, true), "48")
 	r.want("nothing added, abort", r.end("tx", 4000, 1, Version2, false), "(4000,2)")
 	r.want("record", r.newest(), "CompleteAbort (4000,2)")
+}
+
+func TestACommitThatHasOvertakenTheFirstRecordSucceedsWhenItIsRetried(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, 2)
+	r.init("tx", -1, -1)
+	for epoch := range int16(2) {
+		r.want("the early commit", r.end("tx", 4000, epoch, Version2, true), "51")
+		r.add("tx", 4000, epoch, Version2, "p0")
+		r.want("its retry", r.end("tx", 4000, epoch, Version2, true), fmt.Sprintf("(4000,%d)", epoch+1))
+		r.mark()
+	}
 }
 
 func TestEndTxnV5HasTheExpectedResultInEachState(t *testing.T) {
@@ -183,10 +196,10 @@ func TestEndTxnV5HasTheExpectedResultInEachState(t *testing.T) {
 	for _, row := range []row{
 		{Ongoing, 5, "(4000,6)", "(4000,6)", "PrepareAbort (4000,6) p0"},
 		{Ongoing, 4, "90", "90", ""}, {Ongoing, 6, "90", "90", ""},
-		{Empty, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {Empty, 4, "90", "90", ""},
-		{CompleteCommit, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {CompleteCommit, 4, "(4000,5)", "48", ""},
+		{Empty, 5, "51", "(4000,6)", "CompleteAbort (4000,6)"}, {Empty, 4, "90", "90", ""},
+		{CompleteCommit, 5, "51", "(4000,6)", "CompleteAbort (4000,6)"}, {CompleteCommit, 4, "(4000,5)", "48", ""},
 		{CompleteCommit, 3, "90", "90", ""},
-		{CompleteAbort, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {CompleteAbort, 4, "90", "(4000,5)", ""},
+		{CompleteAbort, 5, "51", "(4000,6)", "CompleteAbort (4000,6)"}, {CompleteAbort, 4, "90", "(4000,5)", ""},
 		{CompleteAbort, 6, "90", "90", ""},
 		{PrepareCommit, 4, "51", "51", ""}, {PrepareAbort, 4, "51", "51", ""},
 	} {

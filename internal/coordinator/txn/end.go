@@ -108,7 +108,7 @@ func (s *Shard) endV2(now time.Time, m *Metadata, req EndRequest) (*Metadata, *E
 	case !current:
 		return nil, endError(ErrProducerFenced)
 	case m.State != Ongoing && req.Commit:
-		return nil, endError(ErrInvalidTxnState) // nothing was written
+		return nil, endError(s.rejectEmptyCommit(req))
 	}
 	next := m.with(now.UnixMilli(), prepareState(req.Commit))
 	next.fenced, next.ClientVersion = false, Version2
@@ -142,4 +142,30 @@ func completeState(commit bool) State {
 		return CompleteCommit
 	}
 	return CompleteAbort
+}
+
+// maxEarlyCommits bounds Shard.earlyCommits.
+const maxEarlyCommits = 1000
+
+// producerAtEpoch identifies one transaction of a producer that uses KIP-890.
+type producerAtEpoch struct {
+	id    int64
+	epoch int16
+}
+
+// rejectEmptyCommit returns the error for the commit of a transaction to which nothing was written.
+//
+// If its sender thread pauses at the wrong moment, the Java client sends EndTxn before the transaction's first batch. INVALID_TXN_STATE
+// would end that producer, as it does on Kafka 4.4. After a retriable error, the client sends the batch and then EndTxn again. So only
+// the second commit of an empty transaction gets INVALID_TXN_STATE.
+func (s *Shard) rejectEmptyCommit(req EndRequest) error {
+	transaction := producerAtEpoch{req.ProducerID, req.ProducerEpoch}
+	if s.earlyCommits[transaction] {
+		return ErrInvalidTxnState
+	}
+	if s.earlyCommits == nil || len(s.earlyCommits) >= maxEarlyCommits {
+		s.earlyCommits = map[producerAtEpoch]bool{} // a forgotten producer only retries once more
+	}
+	s.earlyCommits[transaction] = true
+	return ErrConcurrentTransactions
 }

@@ -95,6 +95,8 @@ type Shard struct {
 	doneAborts  uint64
 	timedOut    uint64
 	growth      Growth
+	// earlyCommits has the empty transactions whose producers were told to retry their commit.
+	earlyCommits map[producerAtEpoch]bool
 }
 
 // completion schedules the final record of a transaction whose markers are all written.

@@ -4,6 +4,7 @@ package interop
 
 import (
 	"context"
+	"errors"
 	"os/exec"
 	"strings"
 	"testing"
@@ -63,4 +64,26 @@ func TestAProducerGoesOnAfterItsTransactionHasTimedOut(t *testing.T) {
 		must(t, client.ProduceSync(ctx, kgo.StringRecord("in time")).FirstErr())
 		must(t, client.EndTransaction(ctx, kgo.TryCommit))
 	})
+}
+
+func TestAJavaProducerWhoseCommitOvertakesItsRecordGoesOn(t *testing.T) {
+	if onKafka() {
+		t.Skip("Apache Kafka 4.4 ends this producer with INVALID_TXN_STATE")
+	}
+	t.Parallel()
+	node := newTarget(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	classPath, err := reference.ClassPath(ctx)
+	if err == nil {
+		classPath, err = compileJava(classPath, "java/EarlyCommit.java")
+	}
+	script, scriptErr := reference.Script()
+	if err := errors.Join(err, scriptErr); err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.CommandContext(ctx, script, "java", "-cp", classPath, "EarlyCommit", node.Addr(), "early").CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "committed at offset 0") {
+		t.Errorf("want the transaction to commit with its record, got the error %v after:\n%s", err, tail(string(out), 20))
+	}
 }
