@@ -162,6 +162,9 @@ func markUsage(cmd *cobra.Command) {
 		if words := c.Flags().Args(); c.HasSubCommands() && len(words) > 0 {
 			return command.Usagef("%s (see `%s --help`)", wrongArguments(c, words), c.CommandPath())
 		}
+		if err.Error() == "unknown flag: --yes" {
+			return command.Usagef("%s asks no question, so leave out --yes", command.ShortPath(c))
+		}
 		return command.Usagef("%s (see `%s --help`)", command.ParserName.ReplaceAllString(err.Error(), ""),
 			c.CommandPath())
 	})

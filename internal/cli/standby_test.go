@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/cli/provision"
 	"github.com/stelelog/stele/internal/node"
@@ -200,6 +201,9 @@ func TestApplicationsKeepTheirClientFilesThroughASwitchoverAndBack(t *testing.T)
 	must(t, os.WriteFile(filepath.Join(stale, "java.properties"), []byte(strings.Replace(string(text), p.east.address, "node1:9092", 1)), 0o600))
 	p.west.expect(1, "mirror switchover east --dry-run --clients "+filepath.Dir(stale), "application shop could not log in here")
 	p.west.expect(0, "mirror switchover east --dry-run")
+	if users := p.west.run("user list"); strings.Contains(users.out, kafka.LinkUser) {
+		t.Errorf("after a dry run the west has these users, want no %s:\n%s", kafka.LinkUser, users.out)
+	}
 
 	p.west.expect(0, "mirror switchover east --reverse-name west --yes")
 	p.shared.MoveTo(p.west.address)
@@ -227,6 +231,19 @@ func TestAStandbyMirrorsTopicsThatTheSameFileHasCreatedThere(t *testing.T) {
 	p.link()
 	p.west.expect(0, "mirror promote east")
 	p.west.expect(0, "consume orders --from earliest --count 1", "first")
+}
+
+func TestATopicKeepsItsProtectionFromDeletionThroughAFailover(t *testing.T) {
+	p := startPair(t)
+	p.link()
+	for _, topic := range []string{"kept", "unwanted"} {
+		p.east.expect(0, "topic create "+topic+" --config deletion.protection.enable=true")
+		p.west.awaitText("config get --topic "+topic, "deletion.protection.enable")
+	}
+	// The protection does not hold for the mirror, or nobody could delete the mirror of a topic that the primary has deleted.
+	p.west.expect(0, "topic delete unwanted --yes")
+	p.west.await("mirror promote east --force --keep-all --yes", 0)
+	p.west.expect(1, "topic delete kept --yes", "is protected against deletion")
 }
 
 func TestAStandbyFollowsRevocationsAndRejectsChangesThatItsLinkWouldUndo(t *testing.T) {
@@ -285,6 +302,8 @@ func TestAPrimaryThatWasRebuiltEmptyFollowsAndTakesOverAgain(t *testing.T) {
 	}
 	p.east.expect(0, "mirror follow west --standby --yes")
 	p.east.awaitText("mirror status west", "has caught up")
+	// The west's link would otherwise fail to log in for ever, which doctor reports like an attack.
+	p.east.awaitText("user logins", kafka.LinkUser)
 	p.east.expect(0, "backup resolve --keep local --yes")
 	p.east.await("mirror switchover west --dry-run", 0)
 	p.east.expect(0, "mirror switchover west --yes")

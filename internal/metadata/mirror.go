@@ -245,10 +245,12 @@ func (p *Partition) SourceEpochNear(sourceEpoch int32) bool {
 }
 
 // FollowsSource reports whether a mirrored topic has its source's value of a setting. The others concern this cluster's
-// brokers, store and operators: placement, replication, tiering and protection.
-func FollowsSource(setting string) bool {
+// brokers, store and operators: placement, replication, tiering and protection. ofStandby is set for the mirror of a standby's link.
+func FollowsSource(setting string, ofStandby bool) bool {
 	switch setting {
-	case "balancer.enable", "deletion.protection.enable", "min.insync.replicas",
+	case "deletion.protection.enable":
+		return ofStandby // otherwise a failover would leave every topic unprotected, even that of the schemas
+	case "balancer.enable", "min.insync.replicas",
 		"unclean.leader.election.enable", "leader.replication.throttled.replicas",
 		"follower.replication.throttled.replicas":
 		return false
@@ -309,6 +311,16 @@ func (i *Image) MirrorLinks() Map[string, *MirrorLink] { return i.mirrors.links 
 
 // MirrorLink returns a link by name.
 func (i *Image) MirrorLink(name string) (*MirrorLink, bool) { return i.mirrors.links.Get(name) }
+
+// IsStandbyMirror reports whether a topic is a read-only mirror of a standby's link.
+func (i *Image) IsStandbyMirror(topic kafka.UUID) bool {
+	mirrored := i.MirroredTopic(topic)
+	if !mirrored.ReadOnly() {
+		return false
+	}
+	link, exists := i.MirrorLinkOf(mirrored)
+	return exists && link.Standby
+}
 
 // MirrorLinkOf returns the link of a topic. It returns false if the link was deleted, even if a link to another cluster
 // has its name now.

@@ -91,14 +91,24 @@ func SwitchOver(ctx context.Context, client *kgo.Client, link string, options Sw
 	return result, nil
 }
 
-// PreviewSwitchover runs the checks and the comparison of SwitchOver once, and changes nothing. The comparison has no topics
-// if they are promoted already.
+// errNeedsLogin ends the checks of a preview at the point where they would set a password.
+var errNeedsLogin = errors.New("the reverse link needs a new login")
+
+// PreviewSwitchover runs the checks and the comparison of SwitchOver once, and changes nothing. So it cannot check a reverse link that
+// has no login yet. The comparison has no topics if they are promoted already.
 func PreviewSwitchover(
 	ctx context.Context, client *kgo.Client, link string, options SwitchoverOptions,
 ) (MirrorComparison, error) {
 	s := newSwitchover(client, link, options)
 	defer s.close()
-	if err := s.prepare(ctx); err != nil || s.isPromoted() {
+	if s.newLogin != nil {
+		s.newLogin = func() (map[string]string, error) { return nil, errNeedsLogin }
+	}
+	err := s.prepare(ctx)
+	if errors.Is(err, errNeedsLogin) {
+		err = nil // only the check of the reverse link is left, which SwitchOver makes before any application has to wait
+	}
+	if err != nil || s.isPromoted() {
 		return MirrorComparison{}, err
 	}
 	return s.compare(ctx, everything)

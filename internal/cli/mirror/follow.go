@@ -42,7 +42,8 @@ func newMirrorFollow(e *command.Env) *cobra.Command {
 - If topics have failed, because the source has lost records or has created a topic again.
 
 Only the difference is copied. The records that the other cluster lacks are removed from the topics, and
-kept for the grace period of stele discarded.`,
+kept for the grace period of stele discarded. For a new link, even a preview gives the user stele-link a
+password in the other cluster, because it has to read that cluster.`,
 		Example: `  stele mirror follow west --source stele.west.example.com:9092
   stele mirror follow east
   stele mirror follow east --topic orders`,
@@ -78,6 +79,9 @@ kept for the grace period of stele discarded.`,
 				case err != nil:
 					return err
 				case !confirm.Previewing:
+					if f.sourceAdmin != "" && spec.Standby {
+						e.Incomplete(readmitLinksOfSource(ctx, e, client, f.sourceAdmin))
+					}
 					return showFollowed(e, spec.Name, followed)
 				case confirm.ProceedsIfHarmless(len(followed.Reversed)+len(followed.Failed) == 0 && f.retention == 0):
 					return nil

@@ -132,6 +132,23 @@ func RenewLinks(ctx context.Context, e *command.Env, adminFile, sourceAdminFile,
 	})
 }
 
+// readmitLinksOfSource gives the source's links to this cluster a new login, if this cluster was rebuilt and so has lost their user.
+// They would otherwise fail to log in for ever, which doctor reports like an attack.
+func readmitLinksOfSource(ctx context.Context, e *command.Env, client *kgo.Client, sourceAdminFile string) error {
+	credentials, err := access.Credentials(ctx, client, kafka.LinkUser)
+	if err != nil || len(credentials) > 0 || e.CommandConfig == "" {
+		return err
+	}
+	cluster, err := admin.RequestCluster(ctx, admin.ViaBootstrap(client))
+	if err == nil {
+		err = RenewLinks(ctx, e, sourceAdminFile, e.CommandConfig, cluster.ClusterID)
+	}
+	if err != nil {
+		return fmt.Errorf("the other cluster's old link cannot log in here until the next switchover: %w", err)
+	}
+	return nil
+}
+
 // deleteUnusedNamesakes deletes the empty topics that would keep a new link from mirroring the source's topics.
 func deleteUnusedNamesakes(ctx context.Context, e *command.Env, client *kgo.Client, spec mirror.MirrorSpec) error {
 	unused, err := mirror.UnusedNamesakes(ctx, client, spec)

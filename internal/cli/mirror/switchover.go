@@ -62,7 +62,7 @@ The two clusters never both accept writes. If the command was interrupted, repea
 						return err
 					}
 					comparison.Differences = append(lockedOut, comparison.Differences...)
-					return showComparison(e, comparison, "turn all applications away from the source",
+					return showComparison(e, comparison, "check that the source can log in here", "turn all applications away from the source",
 						"make the topics writable here once the clusters are equal", "make the source follow this cluster")
 				}
 				switched, err := mirror.SwitchOver(ctx, client, args[0], o)

@@ -154,6 +154,9 @@ func Create(dir string, o Options, now time.Time) (Result, error) {
 	if path, isDirectory := strings.CutPrefix(o.BackupURL, "file://"); isDirectory {
 		result.Warnings = append(result.Warnings, fmt.Sprintf("the backup directory %s must exist before the nodes start, and "+
 			"all nodes must share it and be able to write to it, as with an NFS mount", path))
+	} else if o.BackupURL != "" {
+		result.Warnings = append(result.Warnings, "unless the machines have a cloud role, put the bucket's credentials into "+
+			"/etc/stele/environment on each before you start its node, as lines of NAME=VALUE")
 	}
 	files = slices.Concat(files, loginCAFiles, ofNodes)
 	if primary == nil {

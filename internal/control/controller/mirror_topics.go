@@ -322,7 +322,7 @@ func (o *op) checkNotMirrored(resource metadata.ConfigResource, changes []config
 	for _, change := range changes {
 		stored, isSet := o.img.ConfigValue(resource, change.name)
 		unchanged := isSet == (change.value != nil) && (!isSet || stored == *change.value)
-		if !unchanged && metadata.FollowsSource(change.name) {
+		if !unchanged && metadata.FollowsSource(change.name, o.img.IsStandbyMirror(topic.ID)) {
 			return errorf(ErrPolicyViolation, "topic %s is a mirror, and its %s follows the source; change "+
 				"it there, or promote the topic first", topic.Name, change.name)
 		}

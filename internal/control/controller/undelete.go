@@ -27,6 +27,11 @@ const (
 
 // checkDeletable rejects the deletion of a protected topic.
 func (o *op) checkDeletable(topic *metadata.Topic) *Error {
+	// A standby keeps the primary's setting for a promotion, and nobody can change it here. If it applied, the mirror of a topic that
+	// the primary has replaced or deleted could stay for ever.
+	if o.img.IsStandbyMirror(topic.ID) {
+		return nil
+	}
 	overrides := o.c.img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic.Name})
 	if len(overrides) > 0 && o.c.layers(o.img).Topic(overrides).Bool(config.TopicDeletionProtectionEnable) {
 		return errorf(ErrPolicyViolation,

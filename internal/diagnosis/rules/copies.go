@@ -184,8 +184,8 @@ func explained(status extension.TierStatus, p extension.TierPartition) bool {
 func (s *Snapshot) checkDiscarded() []Finding {
 	f := Finding{
 		Check: RecordsDiscarded, Severity: Warning, Fix: "stele discarded list",
-		Advice: "copy what you need with `stele log dump --records` before it is deleted; " +
-			"`stele discarded purge` deletes it now, and ends this finding",
+		Advice: "before the copy is deleted, send the records that you need again with `stele redrive TOPIC --discarded` in the " +
+			"primary, or read them with `stele log dump --records`; `stele discarded purge` deletes the copy now, and ends this finding",
 	}
 	for _, b := range s.brokersWithStatus() {
 		for _, d := range b.Status.Discarded {

@@ -183,7 +183,7 @@ func (t *task) diverge(d *divergence) error {
 }
 
 // divergedReason is the cause in the events and notes of a truncation.
-const divergedReason = "the source's history differs"
+const divergedReason = "the source does not have these records"
 
 // rewindRemote takes the phase consulting. It waits for the store outside the step, which must not hold up a change of goal.
 func (t *task) rewindRemote(ctx context.Context) {

@@ -238,7 +238,7 @@ func (p *Partition) truncateFollowed(
 			Truncation: &truncation,
 		})
 		p.logTruncation(q, pos, p.batchStart(truncation.To), diverging)
-		return p.truncateDiverged(p.log(), truncation.To, "the leader's history differs")
+		return p.truncateDiverged(p.log(), truncation.To, "the leader does not have these records")
 	})
 }
 

@@ -318,7 +318,7 @@ func (c *groupComparison) compareTopicSettings(ctx context.Context) {
 			mustBeEqual := isOwnHere || isOwnAtSource || slices.Contains(recordSettings, entry.Name)
 			switch {
 			case entry.Value != nil && *entry.Value == here[entry.Name]:
-			case entry.Value == nil || !metadata.FollowsSource(entry.Name) || !mustBeEqual:
+			case entry.Value == nil || !metadata.FollowsSource(entry.Name, c.definition.Standby) || !mustBeEqual:
 				c.noteUncopied("topic", topic, entry, here)
 			case checkTopicValue(entry.Name, *entry.Value) != nil:
 				c.omitted.add("topic", topic, "Stele does not accept the source's %s=%.100s", entry.Name, *entry.Value)

@@ -116,7 +116,7 @@ func (r *round) overrides(topic string, entries []configEntry, defaults map[stri
 	maps.Copy(here, r.image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic}))
 	overrides := map[string]string{}
 	for _, entry := range entries {
-		if entry.Value == nil || !metadata.FollowsSource(entry.Name) {
+		if entry.Value == nil || !metadata.FollowsSource(entry.Name, r.definition.Standby) {
 			r.noteUncopied("topic", topic, entry, here)
 			continue
 		}
@@ -174,7 +174,7 @@ func (r *round) noteUncopied(kind, name string, entry configEntry, here map[stri
 }
 
 // changedSettings returns the changes that give a mirror with the stored overrides the wanted ones. nil removes one.
-func changedSettings(stored, wanted map[string]string) map[string]*string {
+func changedSettings(stored, wanted map[string]string, ofStandby bool) map[string]*string {
 	changes := map[string]*string{}
 	for name, value := range wanted {
 		if current, isSet := stored[name]; !isSet || current != value {
@@ -182,7 +182,7 @@ func changedSettings(stored, wanted map[string]string) map[string]*string {
 		}
 	}
 	for name := range stored {
-		if _, keep := wanted[name]; !keep && metadata.FollowsSource(name) {
+		if _, keep := wanted[name]; !keep && metadata.FollowsSource(name, ofStandby) {
 			changes[name] = nil
 		}
 	}

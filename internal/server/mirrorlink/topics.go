@@ -188,7 +188,7 @@ func (r *round) differences(ctx context.Context, topics []*sourceTopic) (news []
 		wanted, settingsKnown := settings[t.name]
 		if settingsKnown {
 			stored := r.image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: t.name})
-			n.Settings = changedSettings(stored, wanted)
+			n.Settings = changedSettings(stored, wanted, r.definition.Standby)
 		}
 		existing, epochIsNear := 0, false
 		state := r.image.MirroredTopic(t.id)

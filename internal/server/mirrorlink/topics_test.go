@@ -119,7 +119,7 @@ func TestAMirrorKeepsRecordsAsItsSourceDoesAndPlacesThemByItself(t *testing.T) {
 	}
 	changes := changedSettings(map[string]string{
 		"retention.ms": "-1", "retention.bytes": "9", "min.insync.replicas": "2",
-	}, got)
+	}, got, false)
 	if removed, present := changes["retention.bytes"]; len(changes) != 2 || !present || removed != nil ||
 		changes["segment.ms"] == nil {
 		t.Errorf("got the changes %v, want segment.ms set and retention.bytes removed", changes)

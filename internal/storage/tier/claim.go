@@ -264,7 +264,7 @@ func (w *worker) reconcile(next *Manifest, agreedEnd int64) error {
 	if err != nil {
 		return err
 	}
-	cause := "the new leader's history differs"
+	cause := "the leader does not have these records"
 	if next.KeepLocal {
 		cause = "an operator chose the leader's records"
 	} else if w.rewound() {

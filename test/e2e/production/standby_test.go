@@ -75,6 +75,17 @@ func (s *sites) switchBy(commands string) {
 
 // failOver loses the primary, promotes the standby by force, and makes the returning primary the standby.
 func (s *sites) failOver() {
+	s.losePrimary()
+	s.Start(s.primary.Hosts...)
+	s.AwaitSync(s.primary)
+	s.Sh(s.translate(s.Commands("disaster-recovery.md", "When the primary returns")))
+	s.primary, s.standby = s.standby, s.primary
+	s.awaitRestorePoint()
+	s.purgeDiscarded()
+}
+
+// losePrimary kills the primary's nodes, and promotes the standby by force.
+func (s *sites) losePrimary() {
 	s.AllowMessages("records-discarded")
 	s.Kill(s.primary.Hosts...)
 	s.Suite.AcrossFailover(func() time.Time {
@@ -83,11 +94,17 @@ func (s *sites) failOver() {
 		return s.promotedPoint()
 	})
 	s.Suite.CheckResults()
+}
 
-	s.Start(s.primary.Hosts...)
-	s.AwaitSync(s.primary)
-	s.Sh(s.translate(s.Commands("disaster-recovery.md", "When the primary returns")))
-	s.primary, s.standby = s.standby, s.primary
+// replaceEast loses the east for good, and makes new machines the standby.
+func (s *sites) replaceEast() {
+	s.losePrimary()
+	for _, host := range east.Hosts {
+		s.Boot(host)
+	}
+	s.Follow("disaster-recovery.md", "Replace a lost site")
+	s.AddReceivers(east)
+	s.primary, s.standby = west, east
 	s.awaitRestorePoint()
 	s.purgeDiscarded()
 }
@@ -173,5 +190,12 @@ func TestStandbyThroughAnUndeleteAFailoverARestoreAndASwitchover(t *testing.T) {
 	run(t, withStandby, func(c *production.Cluster) {
 		s := linkSites(c)
 		s.inTurn(s.undelete, s.failOver, s.restore, s.switchOver)
+	})
+}
+
+func TestStandbyOnNewMachinesAfterALostSite(t *testing.T) {
+	run(t, withStandby, func(c *production.Cluster) {
+		s := linkSites(c)
+		s.inTurn(s.replaceEast, s.switchBack)
 	})
 }

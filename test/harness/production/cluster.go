@@ -76,7 +76,7 @@ func newCluster(t testing.TB, binary string, options Options) *Cluster {
 	c.WriteFile(East.Dir+"/cluster.yaml", c.declared.clusterFile(applications.DeclaredTopics()))
 	c.Sh(c.deployCommands()[4])
 	c.Sh("stele profile create production --from production/admin.properties && stele profile use production")
-	c.addReceivers(East)
+	c.AddReceivers(East)
 	if options.Binary != "" {
 		c.Follow("queues.md", "Configure the group") // release 0.1.0 stores no entries, so `stele apply` has not done this
 	}
@@ -147,15 +147,16 @@ func (c *Cluster) deployStandby() {
 		c.Boot(host)
 	}
 	c.PointSharedNameAt(East)
-	c.Follow("disaster-recovery.md", "Set up the standby", "kafka.example.com", SharedName+" --backup-url "+West.BackupURL)
+	c.Follow("disaster-recovery.md", "Set up the standby", "kafka.example.com", SharedName)
 	c.sites = append(c.sites, West)
 	c.AwaitSync(West)
-	c.addReceivers(West)
+	c.AddReceivers(West)
 	c.Setenv("EAST", East.Admin())
 	c.Setenv("WEST", West.Admin())
 }
 
-func (c *Cluster) addReceivers(site Site) {
+// AddReceivers makes a site send its messages and its heartbeat to the test.
+func (c *Cluster) AddReceivers(site Site) {
 	for _, kind := range []string{"webhook", "heartbeat"} {
 		c.Sh(fmt.Sprintf("echo %s | stele notify add %s%s", c.ReceiverURL(site, kind), kind, site.Login()))
 	}
