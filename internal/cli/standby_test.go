@@ -240,8 +240,15 @@ func TestATopicKeepsItsProtectionFromDeletionThroughAFailover(t *testing.T) {
 		p.east.expect(0, "topic create "+topic+" --config deletion.protection.enable=true")
 		p.west.awaitText("config get --topic "+topic, "deletion.protection.enable")
 	}
-	// The protection does not hold for the mirror, or nobody could delete the mirror of a topic that the primary has deleted.
-	p.west.expect(0, "topic delete unwanted --yes")
+	p.west.expect(1, "topic delete kept --yes", "is protected against deletion")
+
+	// The link misses that the primary lifts the protection of a topic before deleting it.
+	p.west.expect(0, "mirror pause east")
+	p.east.expect(0, "topic alter unwanted --config deletion.protection.enable=false")
+	p.east.expect(0, "topic delete unwanted --yes")
+	p.west.expect(0, "mirror resume east")
+	p.west.await("topic delete unwanted --yes", 0)
+
 	p.west.await("mirror promote east --force --keep-all --yes", 0)
 	p.west.expect(1, "topic delete kept --yes", "is protected against deletion")
 }

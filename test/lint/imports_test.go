@@ -151,7 +151,7 @@ var layers = []layer{
 	{"admin/redrive", "chans admin mirror records topics search record", 0},
 	{"admin/reassign", "chans admin brokers topics metadata", 0},
 	{"admin/skip", "chans admin groups records topics record", 0},
-	{"admin/restore", "chans admin access applications backup brokers groups topics transactions skip call record metadata tier security acl group txn share", 0},
+	{"admin/restore", "chans admin access applications backup brokers groups mirror topics transactions skip call record metadata tier security acl group txn share", 0},
 	{"admin/recovery", "admin backup mirror restore topics tier", 0},
 	{"admin/migrate", "admin brokers mirror reassign events metadata controller txn", 0},
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -32,7 +33,9 @@ func CreateRestorePoint(ctx context.Context, client *kgo.Client, name string, pr
 	skipped := 0
 	for range admin.Attempts(ctx, admin.NoTimeout) {
 		created, err := requestRestorePoint(ctx, client, request, skipped)
-		if created.StoreFails {
+		// A broker of release 0.1.0 does not stand in for another, and the first broker may have recovered meanwhile.
+		cannotStandIn := skipped > 0 && (err != nil || strings.HasSuffix(created.Obstacle, "does not take the restore points"))
+		if created.StoreFails || cannotStandIn {
 			skipped++
 		}
 		code, hasCode := errors.AsType[*kerr.Error](err)

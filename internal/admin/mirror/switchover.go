@@ -49,6 +49,8 @@ type switchover struct {
 	*promotion
 	reverse  MirrorSpec
 	newLogin func() (map[string]string, error)
+	// reverseFailure says why the existing reverse link did not work with its old login, or is nil.
+	reverseFailure error
 }
 
 func newSwitchover(client *kgo.Client, link string, options SwitchoverOptions) *switchover {
@@ -111,7 +113,13 @@ func PreviewSwitchover(
 	if err != nil || s.isPromoted() {
 		return MirrorComparison{}, err
 	}
-	return s.compare(ctx, everything)
+	comparison, err := s.compare(ctx, everything)
+	if s.reverseFailure != nil {
+		comparison.Differences = append(comparison.Differences, extension.MirrorDifference{
+			Kind: "access", Detail: fmt.Sprintf("%v; the switchover fails unless a new password cures that", s.reverseFailure),
+		})
+	}
+	return comparison, err
 }
 
 func (s *switchover) isPromoted() bool {
@@ -157,6 +165,7 @@ func (s *switchover) prepare(ctx context.Context) error {
 	if mayLackLogin := s.link.Standby && s.reverse.Properties == nil && len(s.pending) > 0; err == nil || !mayLackLogin || s.newLogin == nil {
 		return err
 	}
+	s.reverseFailure = err
 	s.reverse.Properties, err = s.newLogin()
 	if err != nil {
 		return err

@@ -87,3 +87,28 @@ func TestARestoreToAnEarlierPointGrantsNothingThatWasRevokedLater(t *testing.T) 
 		})
 	}
 }
+
+func TestARestoreToAnEarlierPointKeepsTheAccessThatOnlyChangedItsEntry(t *testing.T) {
+	withBackedUpOrders(t, func(t *testing.T, c *virtual.Trio) {
+		byPrefix := func(user string) *kadm.ACLBuilder { return allow(user).ResourcePatternType(kadm.ACLPatternPrefixed) }
+		replace := func(old, replacement *kadm.ACLBuilder) {
+			_, err := c.Admin.CreateACLs(t.Context(), replacement)
+			c.Must(err)
+			_, err = c.Admin.DeleteACLs(t.Context(), old)
+			c.Must(err)
+		}
+		replace(allow("nobody"), allow("widened"))
+		replace(allow("nobody"), byPrefix("narrowed"))
+		takePoint(c, "earlier")
+		replace(allow("widened"), byPrefix("widened"))
+		replace(byPrefix("narrowed"), allow("narrowed"))
+		takePoint(c, "later")
+		c.LoseAllDisks()
+		planned, err := restore.Plan(t.Context(), c.Client, bucketOf(c), restore.Options{Point: "earlier", Progress: func(string, int, int) {}})
+		c.Must(err)
+		c.Must(planned.Run(t.Context()))
+		if got, want := aclsOf(c), "ALLOW narrowed, ALLOW widened"; got != want {
+			t.Errorf("got the ACLs %q on the topic itself, want %q", got, want)
+		}
+	})
+}

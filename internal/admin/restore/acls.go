@@ -12,12 +12,16 @@ import (
 )
 
 // planACLs keeps the restore from granting what was revoked between the chosen point and the latest point: it leaves out each
-// ALLOW that was deleted, and includes each DENY that was added.
+// ALLOW that was deleted, and includes each DENY that was added. What both points allow stays allowed, even by different entries: if
+// the prefix orders was replaced by the topic orders, or the other way round, the restore allows that topic.
 func (r *Restore) planACLs(ctx context.Context, latest tier.Snapshot) error {
 	if r.resumed || r.o.WithoutACLs {
 		return nil
 	}
 	deleted := missingIn(latest.ACLs, r.settings.ACLs, metadata.ACLAllow)
+	deleted = slices.DeleteFunc(deleted, func(entry *acl.Entry) bool { return isCovered(entry, latest.ACLs) })
+	added := missingIn(r.settings.ACLs, latest.ACLs, metadata.ACLAllow)
+	narrowed := slices.DeleteFunc(added, func(entry *acl.Entry) bool { return !isCovered(entry, deleted) })
 	denied := missingIn(r.settings.ACLs, latest.ACLs, metadata.ACLDeny)
 	var principals []string
 	for _, entry := range slices.Concat(deleted, denied) {
@@ -44,8 +48,13 @@ func (r *Restore) planACLs(ctx context.Context, latest tier.Snapshot) error {
 		isDeleted[entry] = true
 	}
 	kept := slices.DeleteFunc(slices.Clone(r.settings.ACLs), func(entry *acl.Entry) bool { return isDeleted[entry] })
-	r.settings.ACLs = append(denied, kept...)
+	r.settings.ACLs = slices.Concat(denied, kept, narrowed)
 	return nil
+}
+
+// isCovered reports whether one of some entries allows all that an ALLOW entry allows.
+func isCovered(entry *acl.Entry, by []*acl.Entry) bool {
+	return slices.ContainsFunc(by, func(wider *acl.Entry) bool { return acl.Covers(wider, entry) })
 }
 
 // missingIn returns those of the candidates with a permission type that have no equal in acls. IDs do not count, because a restore

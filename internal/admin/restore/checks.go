@@ -144,6 +144,9 @@ func (r *Restore) checkTopics(ctx context.Context) error {
 	return nil
 }
 
+const firstReleaseWarning = "a node runs release 0.1.0, so a transaction that commits during the restore can survive in only some of " +
+	"the topics, unless their producers are stopped"
+
 // checkReleases sets hasFirstRelease. A node of that release would serve a copy that waits, and could not end the wait if it became
 // the active controller.
 func (r *Restore) checkReleases(ctx context.Context) error {
@@ -157,8 +160,7 @@ func (r *Restore) checkReleases(ctx context.Context) error {
 	brokers.AddReleases(ctx, r.client, registered)
 	r.hasFirstRelease = slices.ContainsFunc(registered, func(b *brokers.BrokerLoad) bool { return b.Release == brokers.FirstRelease })
 	if r.hasFirstRelease {
-		r.warn("a broker runs release 0.1.0, so a transaction that commits during the restore can survive in only some of the " +
-			"topics; stop their producers first")
+		r.warn(firstReleaseWarning)
 	}
 	return nil
 }

@@ -49,13 +49,17 @@ func (r *Restore) Run(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := r.rewindGroups(ctx); err != nil {
+		return err
+	}
+	err := runSteps(ctx, r.createTopics, r.awaitMetadata, r.checkCopiesWait, r.abortLateTransactions, r.commitOffsets, r.releaseCopies)
+	if err != nil && len(r.waitingTopics()) > 0 {
+		return fmt.Errorf("%w; the topics that are already replaced stay unavailable until a run succeeds", err)
+	}
+	if err != nil {
+		return err
+	}
 	return runSteps(ctx,
-		r.rewindGroups,
-		r.createTopics,
-		r.awaitMetadata,
-		r.abortLateTransactions,
-		r.commitOffsets,
-		r.releaseCopies,
 		r.awaitLeaders,
 		r.checkEnds,
 		r.restoreQuotas,
@@ -171,6 +175,22 @@ func (r *Restore) createPartitions(ctx context.Context, t *RestoredTopic, first,
 // waitingTopics returns the copies that no application has used yet.
 func (r *Restore) waitingTopics() []*RestoredTopic {
 	return slices.DeleteFunc(slices.Clone(r.Topics), func(t *RestoredTopic) bool { return !t.waits })
+}
+
+// checkCopiesWait warns if the controller has ignored the wait of a copy. checkReleases cannot see a controller that is no broker.
+func (r *Restore) checkCopiesWait(ctx context.Context) error {
+	if len(r.waitingTopics()) == 0 {
+		return nil
+	}
+	return r.retry(ctx, func() error {
+		state, err := call.Restore.Send(ctx, r.client, extension.Restore{}) // changes nothing
+		for _, t := range r.waitingTopics() {
+			if created, isUnfinished := state.Unfinished[t.Topic]; isUnfinished && !created.Waits {
+				r.warn(firstReleaseWarning)
+			}
+		}
+		return err
+	})
 }
 
 // releaseCopies lets the leaders download and serve the copies.

@@ -342,7 +342,7 @@ func (r *Restore) abortLateTransactions(ctx context.Context) error {
 		aborts.Go(func() error { return transactions.New(r.client).BeginTermination(ctx, t) })
 	}
 	if err = cmp.Or(err, aborts.Wait()); err != nil {
-		return fmt.Errorf("the restored topics stay unavailable until the transactions of the replaced topics have ended: %w", err)
+		return fmt.Errorf("end the transactions of the replaced topics: %w", err)
 	}
 	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/applications"
 	"github.com/stelelog/stele/internal/admin/backup"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -44,7 +45,7 @@ type Resolution struct {
 	Partitions []ResolvedPartition `json:"partitions"`
 	// Incarnation is that of the cluster after Run.
 	Incarnation int64 `json:"incarnation,omitempty"`
-	// StateAdvice is set by Run if applications must discard their local state.
+	// StateAdvice is set if applications must discard their local state.
 	StateAdvice string `json:"stateAdvice,omitempty"`
 
 	client *kgo.Client
@@ -134,13 +135,28 @@ func (r *Resolution) planGaps(ctx context.Context) error {
 		return err
 	}
 	sampled, err := samplePoints(ctx, r.bucket, points)
+	if err != nil {
+		return err
+	}
+	mirrors, err := mirror.Describe(ctx, r.client, extension.MirrorQuery{})
+	if err != nil {
+		return err
+	}
+	isMirror := set[string]{} // a mirror copies its records again, at their old offsets
+	for _, t := range mirrors.Topics {
+		isMirror[t.Topic] = t.Promotion == nil
+	}
+	var names []string
 	for i, p := range r.Partitions {
-		if p.RemoteEnd > p.LocalEnd && !kafka.OwnedByCluster(p.Topic) {
+		if p.RemoteEnd > p.LocalEnd && !kafka.OwnedByCluster(p.Topic) && !isMirror[p.Topic] {
+			names = append(names, p.Topic)
 			periods := growth(sampled, kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition})
 			r.Partitions[i].GapEnd = p.RemoteEnd + extension.EstimateGap(periods, unknownPeriod(points, false))
 		}
 	}
-	return err
+	// The preview has the advice too, because a second run no longer sees the gaps that an interrupted run has left.
+	r.StateAdvice = applications.StateAdvice(ctx, r.client, names)
+	return nil
 }
 
 // leaveGaps makes the leaders skip the offsets of the discarded records. It must follow the decisions in the manifests, or the
@@ -148,11 +164,9 @@ func (r *Resolution) planGaps(ctx context.Context) error {
 // leaders discard the records, so that a second run still finds them.
 func (r *Resolution) leaveGaps(ctx context.Context) error {
 	var gaps []extension.PartitionGap
-	var names []string
 	for _, p := range r.Partitions {
 		if p.GapEnd > 0 {
 			gaps = append(gaps, extension.PartitionGap{TopicID: p.id.TopicID, Partition: p.Partition, End: p.GapEnd})
-			names = append(names, p.Topic)
 		}
 	}
 	for batch := range slices.Chunk(gaps, partitionBatch) {
@@ -160,7 +174,6 @@ func (r *Resolution) leaveGaps(ctx context.Context) error {
 			return err
 		}
 	}
-	r.StateAdvice = applications.StateAdvice(ctx, r.client, names)
 	return nil
 }
 

@@ -34,17 +34,23 @@ func TestTheOffsetsThatAResolutionDiscardsAreNotUsedAgain(t *testing.T) {
 				c.Eventually(func() error {
 					return harness.Expect(strings.Contains(findings(c), "stele backup resolve"), "want a conflict, got %s", findings(c))
 				})
+				const before = "0@0 0@1 1@0 1@1 2@0 2@1 "
+				kept, lowest := before, int64(5+extension.MinGap)
+				// A tiered leader that starts before its broker has noticed the conflict continues at the remote end, and loses nothing.
+				if tiered && c.ExpectValues("events", before+"lost lost lost") == nil {
+					kept, lowest = before+"lost lost lost ", 5
+				}
 				c.Must(resolve(c))
 				<-time.After(time.Second) // the brokers apply the decision in the background
-				if offset := produce(0, "new"); offset < 5+extension.MinGap {
-					t.Errorf("a new record got the offset %d, want a gap after the bucket's end of 5", offset)
+				if offset := produce(0, "new"); offset < lowest {
+					t.Errorf("a new record got the offset %d, want at least %d after the bucket's end of 5", offset, lowest)
 				}
 				if offset := produce(1, "new"); offset != 2 {
 					t.Errorf("a new record got the offset %d in a partition that has lost nothing, want 2", offset)
 				}
 				takePoint(c, "resolved")
 				c.Must(runRestore(c, restore.Options{Point: "resolved", Topics: []string{"events"}, As: "copy"}))
-				c.Must(c.ExpectValues("copy", "0@0 0@1 1@0 1@1 2@0 2@1 new new"))
+				c.Must(c.ExpectValues("copy", kept+"new new"))
 			})
 		})
 	}

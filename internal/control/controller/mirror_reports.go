@@ -124,7 +124,8 @@ func (o *mirrorOp) setAsideSuperseded(topic *metadata.Topic) *Error {
 
 // deleteSuperseded deletes a mirror whose source no longer has that topic under that name. It can be undeleted for a while.
 func (o *mirrorOp) deleteSuperseded(topic *metadata.Topic) *Error {
-	if err := o.checkDeletable(topic); err != nil {
+	// A standby's protection is that of the primary, which had to lift it before it replaced the topic.
+	if err := o.checkDeletable(topic); err != nil && !o.img.IsStandbyMirror(topic.ID) {
 		return err
 	}
 	o.note(events.MirrorTopicChanged, extension.MirrorNote{

@@ -27,9 +27,9 @@ const (
 
 // checkDeletable rejects the deletion of a protected topic.
 func (o *op) checkDeletable(topic *metadata.Topic) *Error {
-	// A standby keeps the primary's setting for a promotion, and nobody can change it here. If it applied, the mirror of a topic that
-	// the primary has replaced or deleted could stay for ever.
-	if o.img.IsStandbyMirror(topic.ID) {
+	// A standby has the primary's setting, which nobody can change here. If the primary has lifted the protection and deleted the topic
+	// between two rounds of the link, the mirror would stay protected for ever.
+	if o.img.IsStandbyMirror(topic.ID) && o.img.MirroredTopic(topic.ID).Failure.SourceIsGone() {
 		return nil
 	}
 	overrides := o.c.img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic.Name})

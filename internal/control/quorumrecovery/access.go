@@ -53,6 +53,10 @@ func (c accessChanges) note(change, name string) { c[change] = append(c[change],
 func (p *planner) takeAccess(source *metadata.Copy) {
 	point := p.RestorePoint
 	if point == nil {
+		if p.old.ACLs().Len()+p.old.ScramCredentials().Len() > 0 {
+			p.warn("no backup was read, so ACLs, users and passwords that were revoked just before the loss can come back; run " +
+				"`stele apply --prune` afterwards, and replace leaked passwords again")
+		}
 		return
 	}
 	if point.Failure != "" {

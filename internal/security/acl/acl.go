@@ -7,6 +7,7 @@ package acl
 
 import (
 	"net/netip"
+	"strings"
 
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
@@ -86,6 +87,29 @@ func (p Policy) Decide(
 		return Decision{Basis: NoResourceACL}
 	}
 	return Decision{Basis: NoAllowACL}
+}
+
+// Covers reports whether wider is an ALLOW entry that allows all that the entry narrower names.
+func Covers(wider, narrower *Entry) bool {
+	coversPrincipal := wider.Principal == narrower.Principal || wider.Principal == "User:"+metadata.ACLWildcard
+	coversHost := wider.Host == narrower.Host || wider.Host == metadata.ACLWildcard
+	coversOperation := implies(security.Operation(wider.Operation), security.Operation(narrower.Operation))
+	return wider.PermissionType == metadata.ACLAllow && coversPrincipal && coversHost && coversOperation && coversResource(wider, narrower)
+}
+
+func coversResource(wider, narrower *Entry) bool {
+	isForAll := func(e *Entry) bool {
+		return e.PatternType == metadata.ACLLiteral && e.ResourceName == metadata.ACLWildcard
+	}
+	switch {
+	case wider.ResourceType != narrower.ResourceType:
+		return false
+	case isForAll(wider), isForAll(narrower):
+		return isForAll(wider)
+	case wider.PatternType == metadata.ACLPrefixed:
+		return strings.HasPrefix(narrower.ResourceName, wider.ResourceName)
+	}
+	return narrower.PatternType == metadata.ACLLiteral && narrower.ResourceName == wider.ResourceName
 }
 
 // implies reports whether an ACL that allows granted also allows op. A DENY ACL implies nothing.
