@@ -70,7 +70,7 @@ CHECK_SHARED    := test race-ci browser interop-ci
 CHECK_MEANWHILE := e2e-virtual lint
 CHECK_ALONE     := e2e-real applications-ci chaos-ci
 
-PRODUCTION_PARTS := production-routine production-recovery production-standby production-cuts
+PRODUCTION_PARTS := production-routine production-nodes production-recovery production-standby production-cuts
 
 RACE_REST  := $(call shards,race-rest,3)
 REST_PARTS := applications-rest notifications kafka-tests differential-rest interop-rest chaos-rest $(RACE_REST) \
@@ -217,15 +217,19 @@ applications: ## running applications with a node down, and through restores and
 
 production: $(PRODUCTION_PARTS) ## the guides on the cluster of stele init, with applications, a backup and a standby; needs root
 
+NODE_TESTS     := Kills|Upgrade|FourthBroker|RoutineOperations|Rotation|Password
 RECOVERY_TESTS := Restore|Undo|Outage|Disks
 ON_PRODUCTION  := $(TEST) -tags interop,invariants -timeout 30m -v ./test/e2e/production
 
 production-routine:
 	test/compat/interop/install.sh
-	$(ON_PRODUCTION) -skip '$(RECOVERY_TESTS)|^TestStandby|^TestCut'
+	$(ON_PRODUCTION) -skip '$(NODE_TESTS)|$(RECOVERY_TESTS)|^TestStandby|^TestCut'
+production-nodes:
+	test/compat/interop/install.sh
+	$(ON_PRODUCTION) -run '$(NODE_TESTS)' -skip '^TestStandby'
 production-recovery:
 	test/compat/interop/install.sh
-	$(ON_PRODUCTION) -run '$(RECOVERY_TESTS)' -skip '^TestStandby'
+	$(ON_PRODUCTION) -run '$(RECOVERY_TESTS)' -skip '$(NODE_TESTS)|^TestStandby'
 production-standby:
 	test/compat/interop/install.sh
 	$(ON_PRODUCTION) -run '^TestStandby'

@@ -40,7 +40,7 @@ jobs:
         part: [
           browser, interop-ci, applications-ci, chaos-ci, applications-rest, notifications, kafka-tests,
           differential-rest, interop-rest, chaos-rest, production-routine, production-recovery,
-          production-standby, production-cuts, model
+          production-nodes, production-standby, production-cuts, model
           ]
     timeout-minutes: 45
     runs-on: ubuntu-latest

@@ -96,7 +96,7 @@ func showResolution(e *command.Env, r *restore.Resolution, keep string) error {
 	default:
 		e.PrintLine("This cluster now owns the store in store epoch %d, and the %s records stay.", r.Incarnation, keep)
 	}
-	if r.SecondWriter != "" {
+	if isUnresolved := keep == ""; isUnresolved && r.SecondWriter != "" {
 		e.PrintLine("%s", r.SecondWriter)
 	}
 	t := command.Table{Header: []string{"TOPIC", "PARTITION", "LOCAL END", "REMOTE END", "STATE"}}

@@ -327,7 +327,7 @@ func mirroredTopicNotes(t extension.MirrorTopic) (notes []string) {
 	for _, p := range t.Promotion.Partitions {
 		if t.Promotion.Forced && p.End >= 0 && p.SourceEnd < 0 {
 			notes = append(notes, fmt.Sprintf("%s: offset %d is the first that was not mirrored; how many "+
-				"more the source had is unknown until it responds with this topic.", partitionName(t.Topic, p.Partition), p.End))
+				"more the source had is unknown, unless it returns with its old disks.", partitionName(t.Topic, p.Partition), p.End))
 		}
 	}
 	return append(notes, abortedNotes(t)...)

@@ -79,6 +79,10 @@ directories() {
 
 check_machine() {
 	directories | while read -r directory; do
+		# A volume that was just mounted belongs to root.
+		if [ -d "$directory" ] && [ -z "$(ls -A "$directory" | grep -vx lost+found)" ] && mountpoint -q "$directory"; then
+			chown stele: "$directory" 2>/dev/null || true
+		fi
 		# It is not created here: if a volume is not mounted, the records would end up on the wrong disk.
 		su -s /bin/sh -c "test -w '$directory'" stele </dev/null ||
 			fail "the user stele cannot write to $directory on $machine: create or mount it, and run: chown stele: $directory"

@@ -155,11 +155,15 @@ func (r initReport) created() {
 
 // standbySteps prints the steps after which a running standby can take over.
 func (r initReport) standbySteps() {
-	primary := initReport{r.e, *r.Primary}
-	r.step("Let the standby copy the primary's topics, users and applications:", r.asAdmin("stele mirror create primary --standby"))
-	if len(primary.Nodes) == 0 {
-		return // the applications use the shared name already
+	if applicationsNeedSharedName := len(r.Primary.Nodes) > 0; applicationsNeedSharedName {
+		r.sharedNameSteps()
 	}
+	r.step("Let the standby copy the primary's topics, users and applications. The link is called east, as in the guides:",
+		r.asAdmin("stele mirror create east --standby"))
+}
+
+func (r initReport) sharedNameSteps() {
+	primary := initReport{r.e, *r.Primary}
 	if !primary.runsInPlace() {
 		r.step("The primary has new certificates, with the shared name. Install them; that restarts no node:",
 			primary.forEachNode(primary.installCommand)...)

@@ -76,6 +76,7 @@ Without --command-config or --profile, it logs in with the directory's admin.pro
 		},
 	}
 	cmd.Flags().StringVar(&c.packagePath, "package", "", "deb or rpm `file` to install on each machine")
+	cmd.Flags().Bool("yes", false, "has no effect; stele init rotate needs the flag in a script, and this command asks no question")
 	c.addFlags(cmd)
 	return cmd
 }

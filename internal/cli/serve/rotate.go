@@ -134,12 +134,12 @@ func (c *rotateCommand) prepareCA() error {
 }
 
 func (c *rotateCommand) applyCommand() string {
-	file := filepath.Join(c.dir, provision.ClusterFile)
+	owner := c.report
 	site, _ := provision.ReadSite(c.dir) // the rotation has reported any error
-	if _, err := os.Stat(file); err != nil && site.Other != "" {
-		file = filepath.Join(site.Other, provision.ClusterFile) // a pair has one file
+	if _, err := os.Stat(filepath.Join(c.dir, provision.ClusterFile)); err != nil && site.Other != "" {
+		owner.Dir = site.Other // a pair has one file
 	}
-	return c.report.asAdmin("stele apply " + humanize.ShellQuote(file))
+	return owner.asAdmin("stele apply " + owner.path(provision.ClusterFile))
 }
 
 func (c *rotateCommand) preview() error {
@@ -378,7 +378,11 @@ func (c *rotateCommand) finish(ctx context.Context, client *kgo.Client) error {
 		if r.ReplacesCA {
 			again += " --use-new-ca"
 		}
-		c.report.step("The other site has secrets of its own. Unless you have just replaced those too, run:", again)
+		age := "from an unknown time"
+		if written, err := os.Stat(filepath.Join(other, provision.AdminPasswordFile)); err == nil {
+			age = "written " + humanize.Duration(time.Since(written.ModTime())) + " ago"
+		}
+		c.report.step("The other site has secrets of its own, "+age+". If they may have leaked since then, run:", again)
 	}
 	if r.ReplacesCA {
 		c.report.step("The clients still trust the old CA too. Write their files again, and hand them out:", c.applyCommand())

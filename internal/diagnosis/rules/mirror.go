@@ -132,6 +132,14 @@ func (l mirrorLink) stalled(now time.Time) Finding {
 		Advice: "fix the cause named above, after which the link continues by itself; if the source is lost, promote the link with " +
 			"--force (`stele mirror promote`), so that applications can write to this cluster",
 	}
+	if l.Standby {
+		// A primary that is entirely down sends nothing, so this may be the only message about a lost site.
+		f.Severity = Critical
+		f.Summary = fmt.Sprintf("this standby cannot copy from its primary (link %s), which may be down", l.Name)
+		f.Advice = fmt.Sprintf("if your applications work, fix the cause named above, after which the link continues by itself; if the "+
+			"primary is lost, fail over with `stele mirror promote %s --force`; send these commands to the standby, with its "+
+			"admin.properties in --command-config", operand(l.Name))
+	}
 	isSilent := func(contactMs int64) bool { return contactMs < 0 || now.Sub(time.UnixMilli(contactMs)) > mirrorSilence }
 	// The source of a promoted link may be gone for good.
 	if sync := l.Sync; sync != nil && sync.Error != "" && isSilent(sync.LastContact) && l.State == extension.MirrorFollowing {

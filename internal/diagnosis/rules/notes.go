@@ -178,8 +178,8 @@ func (s *Snapshot) describeChange(e *events.Event) string {
 		// A failback removes acknowledged records without any election.
 		return fmt.Sprintf("broker %d truncated records of a mirror that its leader or source does not have", e.Node)
 	case e.Reason == events.LogDiverged:
-		return fmt.Sprintf("broker %d truncated records that the new leader does not have; unless the election was "+
-			"unclean, none of them had been acknowledged with acks=all", e.Node)
+		return fmt.Sprintf("broker %d truncated records that the new leader does not have; unless a failover, a restore or an "+
+			"unclean election caused that, none of them had been acknowledged with acks=all", e.Node)
 	case e.Kind == events.Truncation:
 		return fmt.Sprintf("%s on broker %d", e.Message, e.Node)
 	case e.Reason == events.BrokerFenced:

@@ -193,6 +193,17 @@ func TestStandbyThroughAnUndeleteAFailoverARestoreAndASwitchover(t *testing.T) {
 	})
 }
 
+func TestStandbyAndPrimaryLockOutSomebodyWhoHadTheirDirectories(t *testing.T) {
+	run(t, withStandby, func(c *production.Cluster) {
+		linkSites(c)
+		c.Sh("cp -a production leaver")
+		c.Suite.During("the new keys", func() { c.Follow("rotate.md", "Take back control") })
+		c.Suite.RestartWithNewFiles()
+		c.Suite.During("the new CA", func() { c.Follow("rotate.md", "End the old passwords and the old CA") })
+		expectNoSecretWorks(c, "after the guide")
+	})
+}
+
 func TestStandbyOnNewMachinesAfterALostSite(t *testing.T) {
 	run(t, withStandby, func(c *production.Cluster) {
 		s := linkSites(c)

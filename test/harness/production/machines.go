@@ -110,7 +110,7 @@ func (c *Cluster) Boot(host string) {
 		c.Fatalf("booting %s: %v\n%s", host, err, c.NodeLog(host))
 	}
 	if c.deb != "" {
-		// systemd would give the directory to its user.
+		// The install.sh of release 0.1.0 does not give a mounted directory to its user.
 		c.quietly(fmt.Sprintf("ssh %s 'cat >/run/stele.deb && dpkg --install /run/stele.deb && chown stele: /var/lib/stele' <%q", host, c.deb))
 	}
 	c.quietly(fmt.Sprintf("env | grep ^AWS_ | ssh %s 'cat >/etc/stele/environment'", host))
