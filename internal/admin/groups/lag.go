@@ -182,7 +182,16 @@ func MeasureLags(ctx context.Context, d *admin.Direct, lags []GroupLag) (missing
 
 // Measure is MeasureLags for one group and an ordinary client. It asks only about the partitions that have an offset in
 // ends, because the client would wait for a leader that has just failed to respond. The other lags are unknown.
+// If a leader crashes meanwhile, Measure waits for its successor.
 func Measure(ctx context.Context, client *kgo.Client, g GroupLag, ends kadm.ListedOffsets) GroupLag {
+	measured, _, _ := admin.RetryPartial(ctx, func() (measured GroupLag, missing, _ error) {
+		measured, missing = measureOnce(ctx, client, g, ends)
+		return measured, missing, nil
+	})
+	return measured
+}
+
+func measureOnce(ctx context.Context, client *kgo.Client, g GroupLag, ends kadm.ListedOffsets) (_ GroupLag, missing error) {
 	ctx, cancel := context.WithTimeout(ctx, admin.QueryTimeout)
 	defer cancel()
 	send := func(req *kmsg.ListOffsetsRequest, read func(*kmsg.ListOffsetsResponse)) {
@@ -190,8 +199,16 @@ func Measure(ctx context.Context, client *kgo.Client, g GroupLag, ends kadm.List
 			return
 		}
 		for _, shard := range client.RequestSharded(ctx, req) {
-			if shard.Err == nil {
-				read(shard.Resp.(*kmsg.ListOffsetsResponse))
+			if shard.Err != nil {
+				missing = cmp.Or(missing, shard.Err)
+				continue
+			}
+			resp := shard.Resp.(*kmsg.ListOffsetsResponse)
+			read(resp)
+			for _, topic := range resp.Topics {
+				for _, p := range topic.Partitions {
+					missing = cmp.Or(missing, kerr.ErrorForCode(p.ErrorCode))
+				}
 			}
 		}
 	}
@@ -209,7 +226,7 @@ func Measure(ctx context.Context, client *kgo.Client, g GroupLag, ends kadm.List
 	}
 	lags := []GroupLag{g}
 	setLags(lags, func(kafka.TopicPartition) *extension.LagQuery { return query }, listOffsets)
-	return lags[0]
+	return lags[0], missing
 }
 
 // setLags copies the results of the queries to the groups, and returns the number of partitions whose lag is unknown.
