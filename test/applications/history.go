@@ -40,6 +40,8 @@ type history struct {
 	done      map[string]map[item][]time.Time // several times if the item was repeated
 	recovered map[string]map[string]int       // counts by the name of the error
 	outages   []outage
+	// interruptedJoins counts how often the coordinator has moved during the initial delay of a new group, by the item's number.
+	interruptedJoins map[int64]int
 }
 
 // An outage is a period in which the test has taken the whole cluster away.
@@ -57,6 +59,7 @@ func (h *history) timeInOutages(from, to time.Time) (total time.Duration) {
 func newHistory() *history {
 	return &history{
 		begun: map[item]time.Time{}, done: map[string]map[item][]time.Time{}, recovered: map[string]map[string]int{},
+		interruptedJoins: map[int64]int{},
 	}
 }
 
@@ -82,6 +85,9 @@ func (h *history) add(app application, output string) {
 			h.done[app.name][it] = append(h.done[app.name][it], time.UnixMilli(millis))
 		case "recovered":
 			h.recovered[app.name][it.kind]++
+			if it.kind == "InterruptedJoin" {
+				h.interruptedJoins[it.number]++
+			}
 		}
 	}
 }
@@ -116,7 +122,9 @@ func (h *history) longestPause(app application, since time.Time) (slowest item, 
 		began := h.begun[it]
 		pause := times[0].Sub(began)
 		if it.kind == "new-group" {
-			pause -= initialRebalanceDelay
+			// A group's members are not stored until they have joined, so each new coordinator begins the delay again, as in Kafka.
+			// A restart moves a coordinator twice: away, and back.
+			pause -= time.Duration(1+min(h.interruptedJoins[it.number], 2)) * initialRebalanceDelay
 		}
 		if began.After(since) && pause > longest {
 			slowest, longest = it, pause

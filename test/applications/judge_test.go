@@ -104,3 +104,14 @@ func TestOnlyTheTimeOfAnOutageExcusesALateRepeat(t *testing.T) {
 		}
 	}
 }
+
+func TestANewGroupMayWaitAgainForOnlyTwoMovesOfItsCoordinator(t *testing.T) {
+	deployment := application{name: "deployment"}
+	for moves, want := range []time.Duration{17 * time.Second, 14 * time.Second, 11 * time.Second, 11 * time.Second} {
+		h := newHistory()
+		h.add(deployment, "@ 1000 begin new-group 7\n"+strings.Repeat("@ 21000 recovered InterruptedJoin 7\n", moves)+"@ 21000 done new-group 7\n")
+		if _, pause := h.longestPause(deployment, time.UnixMilli(0)); pause != want {
+			t.Errorf("after %d moves, 20 s count as a pause of %v, want %v", moves, pause, want)
+		}
+	}
+}

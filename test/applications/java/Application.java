@@ -67,7 +67,11 @@ final class Application {
 
     /** Reports an error from which the client's documentation tells an application to recover. */
     static void recovered(Throwable e) {
-        report("recovered " + e.getClass().getSimpleName() + " 0");
+        recovered(e.getClass().getSimpleName(), 0);
+    }
+
+    static void recovered(String error, long number) {
+        report("recovered " + error + " " + number);
     }
 
     static void exit(Throwable e) {

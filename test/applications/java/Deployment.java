@@ -26,7 +26,7 @@ final class Deployment {
             Application.done("new-transaction", number);
 
             Application.begin("new-group", number);
-            read(service);
+            read(service, number);
             Application.done("new-group", number);
 
             Thread.sleep(1000);
@@ -54,7 +54,7 @@ final class Deployment {
         }
     }
 
-    private static void read(String service) {
+    private static void read(String service, long number) {
         try (var consumer = new KafkaConsumer<String, String>(Application.consumerSettings(
                 "group.id=" + service, "auto.offset.reset=earliest", "isolation.level=read_committed"))) {
             consumer.subscribe(List.of(service));
@@ -66,6 +66,22 @@ final class Deployment {
                 throw new IllegalStateException(service + " has " + records.count() + " records, want 1");
             }
             consumer.commitSync();
+            for (int i = 0; i < interruptedJoins(consumer); i++) {
+                Application.recovered("InterruptedJoin", number);
+            }
         }
+    }
+
+    /**
+     * Returns how often the coordinator has moved while the new group waited for more members. The first JoinGroup always fails, with
+     * MEMBER_ID_REQUIRED. Each move adds three failures: NOT_COORDINATOR, UNKNOWN_MEMBER_ID and MEMBER_ID_REQUIRED.
+     */
+    private static int interruptedJoins(KafkaConsumer<?, ?> consumer) {
+        for (var metric : consumer.metrics().values()) {
+            if (metric.metricName().name().equals("failed-rebalance-total")) {
+                return (((Number) metric.metricValue()).intValue() - 1) / 3;
+            }
+        }
+        return 0;
     }
 }
