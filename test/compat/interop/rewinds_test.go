@@ -209,7 +209,16 @@ func awaitLast(ctx context.Context, m member, want []record) error {
 	defer m.leave()
 	return eventually(ctx, func() error {
 		got, _ := m.records() // a client that checks leader epochs reports the truncation, and goes on
-		return differ("ledger", compare(want, got[min(len(got), keptRecords+lostRecords):], false))
+		// The group's coordinator moves too. KafkaJS then joins again, and repeats the new records that it could not commit.
+		var later []record
+		seen := map[string]bool{}
+		for _, r := range got[min(len(got), keptRecords+lostRecords):] {
+			if !seen[string(r.Value)] {
+				later = append(later, r)
+			}
+			seen[string(r.Value)] = true
+		}
+		return differ("ledger", compare(want, later, false))
 	})
 }
 
