@@ -363,7 +363,7 @@ func TestEmbeddedLinksOnlyThePartsThatAProgramImports(t *testing.T) {
 	}
 }
 
-// The image must stay under 64 MB, and the clouds' libraries can bring megabytes of code that Stele never runs. Google's
+// The image should stay small, and the clouds' libraries can bring megabytes of code that Stele never runs. Google's
 // storage clients link gRPC and OpenTelemetry, and azblob links Apache Arrow since v1.8.1.
 func TestTheBinaryLinksNoLargeLibraryThatItDoesNotUse(t *testing.T) {
 	t.Parallel()

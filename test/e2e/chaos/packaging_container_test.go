@@ -40,8 +40,12 @@ func buildImage(t *testing.T) *image {
 	i.rootfs = run("mount", run("from", "localhost/stele:dev"))
 	var size int
 	fmt.Sscan(stdout(t, "du", "--summarize", "--bytes", i.rootfs), &size)
-	if t.Logf("the image has %.1f MB", float64(size)/1e6); size > 64e6 || i.Config.User != "1000:1000" {
-		t.Errorf("the image has %d bytes and runs as user %q", size, i.Config.User)
+	t.Logf("the image has %.1f MB", float64(size)/1e6)
+	// test/e2e/costs guards the size of the binary.
+	binary, err := os.Stat(filepath.Join(i.rootfs, "usr/bin/stele"))
+	must(t, err)
+	if rest := int64(size) - binary.Size(); rest > 1e6 || i.Config.User != "1000:1000" {
+		t.Errorf("the image has %d bytes beside the binary and runs as user %q, want under 1 MB and 1000:1000", rest, i.Config.User)
 	}
 	return &i
 }
