@@ -47,6 +47,8 @@ func TestEveryDestructiveCommandPreviewsAndConfirmsInTheSameWay(t *testing.T) {
 				t.Errorf("want %s to use Env.Destructive, so that its help ends with %q", name,
 					command.ConfirmationHelp)
 			}
+		case name == "init restart":
+			// This command destroys nothing and ignores --yes. It accepts the flag because scripts run it beside init rotate.
 		case cmd.Flags().Lookup("yes") != nil, cmd.Flags().Lookup("execute") != nil:
 			t.Errorf("%s has a flag that confirms: want it in destructiveCommands", name)
 		case !cmd.HasSubCommands() && !slices.Contains(harmlessNames, cmd.Name()):
