@@ -70,6 +70,10 @@ func (h *host[S, R]) confirmRejection(ctx context.Context, one *runner[S, R], re
 }
 
 func stopsClient(err error) bool {
+	// The client would retry here, although its transaction may have begun at the next coordinator.
+	if errors.Is(err, txn.ErrEarlyCommit) {
+		return true
+	}
 	isRetried := errors.Is(err, timeline.ErrNotCoordinator) || errors.Is(err, timeline.ErrCoordinatorNotAvailable) ||
 		errors.Is(err, txn.ErrConcurrentTransactions) || errors.Is(err, txn.ErrNoProducerID)
 	return err != nil && !isRetried

@@ -167,5 +167,5 @@ func (s *Shard) rejectEmptyCommit(req EndRequest) error {
 		s.earlyCommits = map[producerAtEpoch]bool{} // a forgotten producer only retries once more
 	}
 	s.earlyCommits[transaction] = true
-	return ErrConcurrentTransactions
+	return ErrEarlyCommit
 }

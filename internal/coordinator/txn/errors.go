@@ -1,6 +1,9 @@
 package txn
 
-import "errors"
+import (
+	"errors"
+	"fmt"
+)
 
 // Errors in replies, named after Kafka's error codes. Compare them with errors.Is; package server maps them to codes.
 var (
@@ -18,3 +21,7 @@ var (
 	ErrTransactionAbortable    = errors.New("transaction abortable: the partition is not part of the transaction")
 	ErrTransactionalIDNotFound = errors.New("transactional id not found")
 )
+
+// ErrEarlyCommit is ErrConcurrentTransactions for the first commit of a transaction to which nothing was written. Unlike
+// the other cases of that error, it can also mean that this coordinator was replaced and has missed the writes.
+var ErrEarlyCommit = fmt.Errorf("%w: the transaction has no records yet", ErrConcurrentTransactions)

@@ -244,7 +244,7 @@ func tp(text string) kafka.TopicPartition {
 }
 
 var codes = map[error]string{
-	ErrConcurrentTransactions: "51", ErrInvalidProducerIDMapping: "49", ErrInvalidRequest: "42",
+	ErrConcurrentTransactions: "51", ErrEarlyCommit: "51", ErrInvalidProducerIDMapping: "49", ErrInvalidRequest: "42",
 	ErrInvalidTransactionTimeout: "50", ErrInvalidTxnState: "48",
 	ErrNoProducerID: "14", ErrProducerFenced: "90", ErrTransactionalIDNotFound: "105",
 	timeline.ErrCoordinatorNotAvailable: "15", timeline.ErrNotCoordinator: "16",
