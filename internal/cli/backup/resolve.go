@@ -127,8 +127,8 @@ func showResolution(e *command.Env, r *restore.Resolution, keep string) error {
 		return err
 	}
 	if uncompared > 0 {
-		e.PrintLine("In %s the remote log is no longer than the leader's, but may have other records, which "+
-			"--keep local discards.",
+		e.PrintLine("The store also has %s whose leader has as many records or more. The store's records may differ "+
+			"there too, and --keep local discards them.",
 			humanize.Plural(uncompared, "partition"))
 	}
 	e.PrintGaps(gaps)

@@ -119,7 +119,7 @@ func (m *movingTopic) awaitAssignment(plan reassign.Plan) {
 		return true
 	})
 	harness.Until(m.t, "no throttle is left", func() bool {
-		return strings.Count(m.ok("partition", "throttle"), "-") == 2*len(m.nodes) &&
+		return strings.Count(m.ok("partition", "throttle"), "unlimited") == 2*len(m.nodes) &&
 			!strings.Contains(m.ok("config", "get", "--topic", movingName), "throttled")
 	})
 }

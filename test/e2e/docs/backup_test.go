@@ -126,6 +126,9 @@ ssh node1 sudo systemctl start stele`)
 	g.follow(h, "Resolve a conflict")
 	expectRecords(t, h.sh("stele consume orders-saved --from earliest --stop-at-end"), 60)
 	expectRecords(t, h.sh("stele consume orders --from earliest --stop-at-end"), 30)
-	awaitBackup(30)
+	const endOfGap = 60 + 100_000 // new records must not reuse the offsets of the 60 records that the bucket had
+	awaitBackup(endOfGap)
+	r.write("orders")
+	awaitBackup(endOfGap + 30)
 	h.awaitOutput("stele backup status && echo succeeded", "succeeded")
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -91,6 +92,29 @@ func TestFixesFinishAMaintenanceAndARemoval(t *testing.T) {
 		rule: "checkService", check: rules.RemovalUnfinished, command: "broker remove", later: hoursLater,
 		movesAnyReplica: true,
 	})
+}
+
+func TestFixCompletesTheBackupWithoutABrokerThatHasLostTheStore(t *testing.T) {
+	c, store := newTieredCluster(t, 3, withACLs("remote.log.backup.interval.ms=1000", "balancer.mode=off")...)
+	c.addBystanders()
+	// Only a path of its own lets one process lose a directory that the others keep. Doctor takes that for another store.
+	link := filepath.Join(t.TempDir(), "store")
+	c.must(os.Symlink(store, link))
+	c.nodes[2].Shutdown(t)
+	c.start(3, "remote.log.storage.url=file://"+link)
+	c.sh("stele doctor --in-sync --wait 1m; stele topic create orders --replication-factor 3")
+	c.assign("orders", 1, "3,1,2")
+	c.retry("stele partition elect orders-0 --yes")
+	c.sh("stele backup create before")
+
+	c.must(errors.Join(os.Remove(link), os.WriteFile(link, nil, 0o600)))
+	c.write("orders", "new", 10)
+	c.repairs(fix{
+		rule: "checkUploads", check: rules.UploadLag, command: "broker maintenance",
+		mayRemain: []string{rules.StoreMismatch, rules.UploadLag},
+	})
+	c.sh("stele backup create after")
+	c.must(contains(c.sh("stele backup verify orders --output json"), `"endOffset": 10,`))
 }
 
 func TestFixRestoresALostCluster(t *testing.T) {
