@@ -159,7 +159,7 @@ func (b *business) restore() {
 	b.primary.expect(0, "cluster resume-retention --yes")
 	b.books = before
 	b.standby.awaitText("mirror status "+b.primary.name, "stopped mirroring 2 topics")
-	b.primary.awaitText("recover", "the standby has records that the primary has lost")
+	b.primary.awaitText("recover", "The standby has records that the primary has lost")
 	b.standby.expect(0, "mirror follow "+b.primary.name+" --yes")
 	b.awaitBooks(b.standby)
 	b.purgeDiscarded(b.standby)
