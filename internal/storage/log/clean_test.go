@@ -902,7 +902,7 @@ func TestCleanerThrottle(t *testing.T) {
 	o.MaxBytesPerSecond = 1000
 	c := NewCleaner(b.dirs, o)
 	var slept time.Duration
-	c.sleep = func(_ context.Context, d time.Duration) error { slept += d; b.now = b.now.Add(d); return nil }
+	c.sleep = func(_ context.Context, d time.Duration) error { slept += d; b.advance(d); return nil }
 	for range 100 {
 		if err := c.throttle(context.Background(), 100); err != nil {
 			t.Fatal(err)

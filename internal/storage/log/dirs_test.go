@@ -37,9 +37,22 @@ func newBroker(t testing.TB, paths ...string) *broker {
 }
 
 func (b *broker) options() DirsOptions {
-	return DirsOptions{FS: b.fs, Paths: b.paths, MaxOpenFiles: b.limit, Now: func() time.Time { return b.now },
+	return DirsOptions{FS: b.fs, Paths: b.paths, MaxOpenFiles: b.limit, Now: b.clock,
 		Logger:    slog.New(slog.NewTextHandler(&lockedWriter{b: b}, nil)),
 		OnOffline: func(dir string, _ error) { b.offline <- dir }}
+}
+
+// clock and advance hold the lock, because a log reads the time while it flushes in the background.
+func (b *broker) clock() time.Time {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.now
+}
+
+func (b *broker) advance(d time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.now = b.now.Add(d)
 }
 
 type lockedWriter struct{ b *broker }

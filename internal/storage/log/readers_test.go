@@ -44,7 +44,7 @@ type retentionWorld struct {
 
 func newRetentionWorld(t *testing.T, capacity int64, limits diskspace.Limits, c Config) *retentionWorld {
 	w := &retentionWorld{broker: newBroker(t, "/a"), written: make([][]time.Time, 3)}
-	w.mem.SetClock(func() time.Time { return w.now })
+	w.mem.SetClock(w.clock)
 	w.fs = smallDisk{w.mem, capacity}
 	o := w.options()
 	o.Limits = limits
@@ -59,7 +59,7 @@ func newRetentionWorld(t *testing.T, capacity int64, limits diskspace.Limits, c 
 const retentionEvery = 10 // seconds
 
 func (w *retentionWorld) passSecond(second int) {
-	w.now = w.now.Add(time.Second)
+	w.advance(time.Second)
 	if isShort := w.dirs.CheckDiskSpace(w.now); second%retentionEvery == 0 || (isShort && second%5 == 0) {
 		for _, l := range w.logs {
 			must(l.Retain(w.now))

@@ -309,7 +309,7 @@ func TestOldestDeletedTopicsAreDeletedBeyondTheLimitOfBytes(t *testing.T) {
 		if err := b.dirs.DeleteRestorable(kafka.TopicPartition{Topic: topic}); err != nil {
 			t.Fatal(err)
 		}
-		b.now = b.now.Add(time.Second)
+		b.advance(time.Second)
 	}
 	b.dirs.SetGrace(Grace{Ms: time.Hour.Milliseconds(), MaxBytes: 2 * size})
 	b.dirs.Housekeep(b.now)
@@ -334,7 +334,7 @@ func TestDeletedTopicThatExceedsTheLimitOfBytesAloneDisplacesNoOther(t *testing.
 		if err := b.dirs.DeleteRestorable(tp); err != nil {
 			t.Fatal(err)
 		}
-		b.now = b.now.Add(time.Second)
+		b.advance(time.Second)
 	}
 	b.dirs.SetGrace(Grace{Ms: time.Hour.Milliseconds(), MaxBytes: 2 * size})
 	b.dirs.Housekeep(b.now)
@@ -358,7 +358,7 @@ func TestATenantThatDeletesManyTopicsDisplacesOnlyItsOwn(t *testing.T) {
 		if err := b.dirs.DeleteRestorable(tp); err != nil {
 			t.Fatal(err)
 		}
-		b.now = b.now.Add(time.Second)
+		b.advance(time.Second)
 	}
 	b.dirs.AssignRestorables(func(id kafka.UUID) fair.Owner { return fair.Owner(id[:1]) })
 	b.dirs.SetGrace(Grace{Ms: time.Hour.Milliseconds(), MaxBytes: 3 * size})
