@@ -24,7 +24,8 @@ type Symptom struct {
 	ofStranger bool
 }
 
-// Symptoms returns those of all brokers that keep selects, most frequent first.
+// Symptoms returns those of all brokers that keep selects, most frequent first. It reads only s.Brokers, so the
+// queries that fill the other fields of s may call it while they run.
 func (s *Snapshot) Symptoms(keep func(broker int32, one *activity.Symptom) bool) (all []*Symptom) {
 	type identity struct{ principal, host, api, err, topic, group, transactionalID, phase string }
 	known := map[identity]*Symptom{}
@@ -36,7 +37,7 @@ func (s *Snapshot) Symptoms(keep func(broker int32, one *activity.Symptom) bool)
 			key := identity{one.Principal, one.Host, one.API, one.Error, one.Topic, one.Group, one.TransactionalID, one.Phase}
 			if known[key] == nil {
 				one.ClientIDs = distinct(one.ClientIDs)
-				known[key] = &Symptom{Symptom: one, ofStranger: s.isOfStranger(&one)}
+				known[key] = &Symptom{Symptom: one}
 				all = append(all, known[key])
 			} else {
 				known[key].add(&one)
@@ -45,6 +46,15 @@ func (s *Snapshot) Symptoms(keep func(broker int32, one *activity.Symptom) bool)
 		}
 	}
 	slices.SortStableFunc(all, func(a, b *Symptom) int { return cmp.Compare(b.Count, a.Count) })
+	return all
+}
+
+// symptomsWithOrigin is like Symptoms, and also sets ofStranger. That needs the complete snapshot.
+func (s *Snapshot) symptomsWithOrigin(keep func(broker int32, one *activity.Symptom) bool) []*Symptom {
+	all := s.Symptoms(keep)
+	for _, y := range all {
+		y.ofStranger = s.isOfStranger(&y.Symptom)
+	}
 	return all
 }
 
@@ -171,7 +181,7 @@ func findingOf(check string, all []*Symptom) Finding {
 
 // checkClients reports the clients whose requests or connections fail, with one finding for each error.
 func (s *Snapshot) checkClients() (found []Finding) {
-	failures := s.Symptoms(func(_ int32, y *activity.Symptom) bool {
+	failures := s.symptomsWithOrigin(func(_ int32, y *activity.Symptom) bool {
 		return y.Error != activity.Slow && y.Error != activity.Throttled
 	})
 	firstDenial := map[string]*Symptom{} // by principal
@@ -389,7 +399,7 @@ func denied(all []*Symptom, application *extension.Application) Finding {
 
 // checkThrottling reports clients that a quota holds back most of the time.
 func (s *Snapshot) checkThrottling() (found []Finding) {
-	throttled := s.Symptoms(func(_ int32, y *activity.Symptom) bool { return y.Error == activity.Throttled })
+	throttled := s.symptomsWithOrigin(func(_ int32, y *activity.Symptom) bool { return y.Error == activity.Throttled })
 	for _, all := range humanize.GroupBy(throttled, func(y *Symptom) string { return fmt.Sprint(y.Detail, y.ofStranger) }) {
 		f := findingOf(ClientsThrottled, all)
 		f.Severity, f.subject = Warning, throttleSubject(all)
