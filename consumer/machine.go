@@ -219,6 +219,11 @@ func (m *machine) committable() bool {
 	return inUse || m.epochFromRecord
 }
 
+// awaitsNewPosition reports whether the position is invalid, and no event has said yet where the partition continues.
+func (m *machine) awaitsNewPosition() bool {
+	return m.state == awaitReset || m.state == failed || m.rollback.known
+}
+
 // epochAt returns the epoch that belongs to a position at offset, if the machine knows it. fromRecord reports whether
 // it is the epoch of a consumed record, rather than one from a lookup, a seek or another client's commit.
 func (m *machine) epochAt(offset int64) (epoch Epoch, fromRecord bool) {

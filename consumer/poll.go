@@ -328,8 +328,12 @@ func (c *Consumer) advanceOver(b *Batch) bool {
 	if !m.deliver(b.generation, b.epoch, b.settled, taken) {
 		// A record that was on its way to the program when the partition was lost cannot be committed any more. The
 		// program has it all the same, and must be told if it comes again.
+		wasLost := p.expected.interruption != ""
+		// The same holds for a record during which the position became invalid. The event of that move comes only with the
+		// new position, and never if the partition is revoked first.
+		isMoveUnannounced := m.awaitsNewPosition() && !b.skip
 		next := &p.expected.next.value
-		if p.expected.interruption != "" && next.Offset == b.settled && taken > b.settled {
+		if (wasLost || isMoveUnannounced) && next.Offset == b.settled && taken > b.settled {
 			next.Position = Position{taken, b.LeaderEpoch()}
 		}
 		return false

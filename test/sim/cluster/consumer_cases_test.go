@@ -537,3 +537,41 @@ func TestResetOffsetsCommitsTheEpochOfThePrecedingRecord(t *testing.T) {
 		}
 	})
 }
+
+// The position does not pass a record whose handler has begun a seek, and the event of a seek to the beginning waits for the
+// broker's response. A revocation in between cancels that seek, so the next assignment starts at the same record.
+func TestConsumerAnnouncesTheRepeatOfARecordWhoseSeekARebalanceHasCanceled(t *testing.T) {
+	withFixture(t, 1, func(f *fixture) {
+		f.create("t", 1)
+		f.create("other", 1)
+		f.write("t", 0, 4)
+		var seen []string
+		c := f.open(stele.Options{
+			GroupID: "g", Topics: []string{"t"}, Reset: stele.ResetEarliest,
+			Protocol: stele.ClassicProtocol, Assignors: []stele.Assignor{stele.RangeAssignor},
+			OnReset: func(ev stele.ResetEvent) {
+				if ev.TopicPartition == firstPartition {
+					seen = append(seen, string(ev.Cause))
+				}
+			},
+		})
+		ctx, cancel := context.WithTimeout(f.t.Context(), 30*time.Second)
+		defer cancel()
+		hasSought := false
+		f.must(c.Process(ctx, func(_ context.Context, r *stele.Record) error {
+			seen = append(seen, fmt.Sprint(r.Offset))
+			if r.Offset != 2 || hasSought {
+				return nil
+			}
+			hasSought = true
+			subscribeErr := c.Subscribe("t", "other")
+			time.Sleep(time.Second) // the revocation now waits for this handler
+			return errors.Join(subscribeErr, c.SeekToBeginning(firstPartition))
+		}, stele.ProcessOptions{}))
+
+		want := []string{string(stele.CauseNoCommit), "0", "1", "2", string(stele.CauseReassigned), "2", "3"}
+		if !slices.Equal(seen, want) {
+			f.t.Fatalf("got the records and events %v, want %v", seen, want)
+		}
+	})
+}
