@@ -330,7 +330,7 @@ func (c *Consumer) advanceOver(b *Batch) bool {
 		// program has it all the same, and must be told if it comes again.
 		wasLost := p.expected.interruption != ""
 		// The same holds for a record during which the position became invalid. The event of that move comes only with the
-		// new position, and never if the partition is revoked first.
+		// new position, and never if the partition is revoked first. A skipped batch has given the program no record.
 		isMoveUnannounced := m.awaitsNewPosition() && !b.skip
 		next := &p.expected.next.value
 		if (wasLost || isMoveUnannounced) && next.Offset == b.settled && taken > b.settled {

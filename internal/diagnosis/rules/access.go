@@ -50,7 +50,7 @@ func (s *Snapshot) isPastDenial(y *Symptom) bool {
 }
 
 func (s *Snapshot) pastDenialNotes() (notes []string) {
-	for _, y := range s.symptomsWithOrigin(func(_ int32, y *activity.Symptom) bool { return y.Denial != nil }) {
+	for _, y := range s.symptomsWithStrangersMarked(func(_ int32, y *activity.Symptom) bool { return y.Denial != nil }) {
 		if s.isPastDenial(y) {
 			notes = append(notes, fmt.Sprintf("%s was denied access%s, %s; `stele events --kind denied` has the details; "+
 				"if it should have access, grant that with `stele acl add`",

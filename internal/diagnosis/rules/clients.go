@@ -49,8 +49,8 @@ func (s *Snapshot) Symptoms(keep func(broker int32, one *activity.Symptom) bool)
 	return all
 }
 
-// symptomsWithOrigin is like Symptoms, and also sets ofStranger. That needs the complete snapshot.
-func (s *Snapshot) symptomsWithOrigin(keep func(broker int32, one *activity.Symptom) bool) []*Symptom {
+// symptomsWithStrangersMarked is like Symptoms, and also sets ofStranger. That needs the complete snapshot.
+func (s *Snapshot) symptomsWithStrangersMarked(keep func(broker int32, one *activity.Symptom) bool) []*Symptom {
 	all := s.Symptoms(keep)
 	for _, y := range all {
 		y.ofStranger = s.isOfStranger(&y.Symptom)
@@ -181,7 +181,7 @@ func findingOf(check string, all []*Symptom) Finding {
 
 // checkClients reports the clients whose requests or connections fail, with one finding for each error.
 func (s *Snapshot) checkClients() (found []Finding) {
-	failures := s.symptomsWithOrigin(func(_ int32, y *activity.Symptom) bool {
+	failures := s.symptomsWithStrangersMarked(func(_ int32, y *activity.Symptom) bool {
 		return y.Error != activity.Slow && y.Error != activity.Throttled
 	})
 	firstDenial := map[string]*Symptom{} // by principal
@@ -399,7 +399,7 @@ func denied(all []*Symptom, application *extension.Application) Finding {
 
 // checkThrottling reports clients that a quota holds back most of the time.
 func (s *Snapshot) checkThrottling() (found []Finding) {
-	throttled := s.symptomsWithOrigin(func(_ int32, y *activity.Symptom) bool { return y.Error == activity.Throttled })
+	throttled := s.symptomsWithStrangersMarked(func(_ int32, y *activity.Symptom) bool { return y.Error == activity.Throttled })
 	for _, all := range humanize.GroupBy(throttled, func(y *Symptom) string { return fmt.Sprint(y.Detail, y.ofStranger) }) {
 		f := findingOf(ClientsThrottled, all)
 		f.Severity, f.subject = Warning, throttleSubject(all)

@@ -125,7 +125,7 @@ func (s *Snapshot) checkSlowRequests() (found []Finding) {
 	for _, b := range s.brokersWithStatus() {
 		id := b.Broker.Broker
 		for phase := range activity.NumPhases {
-			slow := s.symptomsWithOrigin(func(broker int32, y *activity.Symptom) bool {
+			slow := s.Symptoms(func(broker int32, y *activity.Symptom) bool {
 				return broker == id && y.Error == activity.Slow && y.Phase == phase.String() && !s.isOfStranger(y)
 			})
 			if phase == activity.Disk && len(b.Status.SickDirectories) > 0 {
