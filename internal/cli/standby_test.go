@@ -320,6 +320,16 @@ func TestAPrimaryThatWasRebuiltEmptyFollowsAndTakesOverAgain(t *testing.T) {
 	p.west.expect(1, "redrive orders --to later --yes", "read-only mirror")
 }
 
+func TestThePreviewOfASwitchoverNamesAReverseLinkThatCannotLogIn(t *testing.T) {
+	p := startPair(t)
+	p.link()
+	p.west.expect(0, "mirror switchover east --reverse-name west --yes")
+	p.east.await("mirror switchover west --dry-run", 0)
+	p.east.expect(0, "user delete "+kafka.LinkUser+" --yes")
+	p.east.awaitText("mirror switchover west --dry-run", "unless a new password cures that")
+	p.east.expect(0, "mirror switchover west --yes")
+}
+
 func TestTheLinkSurvivesTheReplacementOfAllSecretsOfBothSites(t *testing.T) {
 	p := startPair(t)
 	p.link()

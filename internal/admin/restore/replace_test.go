@@ -259,6 +259,7 @@ func TestACopyWaitsForAnInterruptedRestoreThroughRestartsAndDoctorSaysSo(t *test
 	withBank(t, func(t *testing.T, c *virtual.Trio) {
 		_, err := replaceBank(c, func(frame []byte) bool { return bytes.Contains(frame, []byte(`"name":"debits"`)) })
 		expectError(t, err, "create topic debits")
+		expectError(t, err, "stay unavailable until a run succeeds")
 		for _, id := range c.IDs {
 			c.Kill(id)
 			<-time.After(20 * time.Second)

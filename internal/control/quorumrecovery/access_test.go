@@ -43,6 +43,16 @@ func describeAccess(img *metadata.Image) string {
 	return fmt.Sprint(users, principals, owners, applications, len(img.ClusterState().Revoked))
 }
 
+func TestARecoveryWithoutABackupWarnsThatRevokedAccessCanComeBack(t *testing.T) {
+	for name, records := range map[string][]metadata.Record{"a user": {password("shop", "a")}, "an ACL": {grant(1, "shop")}, "no access": nil} {
+		plan, _ := recovered(t, options(surviving(t, records...), map[int32][]Replica{1: {orders(5, 10)}}))
+		warns := strings.Contains(strings.Join(plan.Warnings, "\n"), "no backup was read")
+		if want := len(records) > 0; warns != want {
+			t.Errorf("with %s, got the warnings %q; want one about revoked access: %t", name, plan.Warnings, want)
+		}
+	}
+}
+
 func TestAccessComesFromTheLatestRestorePointOnlyIfThatIsNewer(t *testing.T) {
 	const (
 		asOnTheDisk  = "[leaver=a node=b shop=leaked] [leaver shop] [leaver node shop] [leaver] 0"
