@@ -12,8 +12,10 @@ before:
     - rm -rf bin/assets
     - go run ./deploy/assets bin/assets
 
+# A clone without tags has the version 0.0.0, which a package manager would take for a downgrade. So `make release` passes
+# the newest version of the changelog.
 snapshot:
-  version_template: "{{ incpatch .Version }}-dev.{{ .CommitTimestamp }}"
+  version_template: '{{ incpatch (envOrDefault "LAST_RELEASE" .Version) }}-dev.{{ .CommitTimestamp }}'
 
 builds:
   - main: ./cmd/stele

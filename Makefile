@@ -119,7 +119,7 @@ cross: ## compile all packages for Linux and macOS, amd64 and arm64
 release: ## archives, deb and rpm packages and their checksums in bin/release; needs goreleaser
 	@# GoReleaser ignores the commit and its date in a repository without a remote.
 	GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=remote.origin.url GIT_CONFIG_VALUE_0=https://github.com/stelelog/stele \
-		goreleaser release --clean --snapshot
+		LAST_RELEASE=$$(awk '/^## [0-9]/ { print $$2; exit }' CHANGELOG.md) goreleaser release --clean --snapshot
 
 image-context:
 	rm -rf bin/image

@@ -48,8 +48,8 @@ func testDeb(t *testing.T, deb string) {
 	shell("dpkg --install /stele.deb; systemctl start stele")
 	c.await("stele", "ready")
 	commit := strings.TrimSpace(stdout(t, "git", "rev-parse", "--short=7", "HEAD"))
-	if version := shell("stele --version"); !strings.Contains(version, "("+commit) {
-		t.Errorf("the version is %q, want commit %s", version, commit)
+	if version := shell("stele --version"); !strings.Contains(version, "("+commit) || strings.Contains(version, " 0.0.") {
+		t.Errorf("the version is %q, want one that follows the last release, and commit %s", version, commit)
 	}
 	c.exec("kept\n", "stele", "produce", "t")
 	status := shell(`p=/proc/$(systemctl show --property MainPID --value stele); stat -c 'user %U' $p; cat $p/status`)
