@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"strconv"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -32,7 +34,9 @@ func Run(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Option
 		return err
 	}
 	n.logListeners()
-	logger.Info("memory budgets", "memoryLimit", n.opts.MemoryLimit)
+	if isLimited := n.opts.MemoryLimit < math.MaxInt64; isLimited {
+		logger.Info("sizing the memory budgets from the available memory", "memory", humanize.Bytes(n.opts.MemoryLimit))
+	}
 	n.broker.warnOfOverriddenSettings()
 	n.security.warnOfMissingUsers()
 

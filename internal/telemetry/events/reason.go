@@ -318,7 +318,7 @@ var descriptions = map[Reason]string{
 	TokenExpired:       "delegation token expiry changed",
 
 	BrokerFenced:         "broker fenced: the cluster does not use it until it is back",
-	BrokerUnfenced:       "broker unfenced: the cluster uses it again",
+	BrokerUnfenced:       "broker unfenced: the cluster uses it from now on",
 	BrokerDemoted:        "broker demoted; it leads only where no other in-sync replica can",
 	BrokerDemotionEnded:  "broker may lead again",
 	BrokerIsolated:       "broker has lost the cluster, and turns applications away",

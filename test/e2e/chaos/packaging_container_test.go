@@ -92,8 +92,8 @@ func TestPackagingImage(t *testing.T) {
 		healthy(run(c))
 		c.stop()
 		log, err := os.ReadFile(filepath.Join(c.bundle, "log"))
-		if must(t, err); !strings.Contains(string(log), fmt.Sprint("memoryLimit=", c.memory)) {
-			t.Errorf("the node does not report the limit")
+		if must(t, err); !strings.Contains(string(log), `memory="100.7 MB"`) {
+			t.Errorf("want the node to report its limit of 96 MiB as 100.7 MB:\n%s", log)
 		}
 	})
 	for _, file := range []string{"compose.yaml", "compose-cluster.yaml"} {
