@@ -212,10 +212,14 @@ func phaseOf(row api) activity.Phase {
 		return activity.Disk
 	case kmsg.JoinGroup, kmsg.SyncGroup:
 		return activity.Wait
+	case kmsg.DeleteRecords:
+		// It also waits for replicas that are out of sync, which delay no write. Kafka Streams sends it twice a minute, so as a
+		// delay it would raise a critical finding whenever a broker catches up.
+		return activity.Wait
 	case kmsg.OffsetCommit, kmsg.TxnOffsetCommit, kmsg.OffsetDelete, kmsg.DeleteGroups, kmsg.LeaveGroup,
 		kmsg.ConsumerGroupHeartbeat, kmsg.StreamsGroupHeartbeat, kmsg.ShareGroupHeartbeat, kmsg.ShareAcknowledge,
 		kmsg.InitProducerID, kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn, kmsg.EndTxn, kmsg.WriteTxnMarkers,
-		kmsg.DeleteRecords, kmsg.Envelope:
+		kmsg.Envelope:
 		return activity.Replication
 	}
 	if row.flags&forwardable != 0 {

@@ -44,7 +44,7 @@ const (
 	Processing               // computing a response that needs neither the disk nor another node
 	Disk                     // appending, flushing or reading records
 	Replication              // waiting for followers, a coordinator's commit or the controller
-	Wait                     // waiting as the client has asked: for new records, or for the other members of its group
+	Wait                     // waiting as the client has asked: for new records, the rest of its group, or a deletion on all replicas
 	Throttle                 // being held back by a quota
 	Send                     // writing the response, which for Fetch includes reading its records from the page cache or disk
 

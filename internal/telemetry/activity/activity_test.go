@@ -354,3 +354,13 @@ func BenchmarkRecord(b *testing.B) {
 		m.Record(now, &r)
 	}
 }
+
+func TestOnlyASlowWriteMakesFollowersSuspect(t *testing.T) {
+	for api, want := range map[string]bool{produce: true, "OffsetCommit": true, "EndTxn": true, "CreateTopics": false} {
+		b := newBroker()
+		b.NoteWaiting(b.now, clientNamed("shop"), api, Replication, time.Minute)
+		if got := b.WaitsForFollowers(b.now); got != want {
+			t.Errorf("while %s waits, WaitsForFollowers is %t, want %t", api, got, want)
+		}
+	}
+}

@@ -152,13 +152,15 @@ func (s symptoms) markThrottled(now time.Time, second int64) {
 	}
 }
 
-// WaitsForFollowers reports whether a write was slow in the phase Replication during the last two seconds.
+// WaitsForFollowers reports whether a write was slow in the phase Replication during the last two seconds. An administrator's
+// request does not count, because it waits for the controller. Otherwise a busy follower would be blamed for being behind for moments.
 func (r *Recorder) WaitsForFollowers(now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, of := range r.symptoms {
 		for _, t := range of {
-			if t.Phase == Replication.String() && now.Sub(t.last) < 2*time.Second {
+			isSlowWrite := t.Phase == Replication.String() && applicationAPIs[t.API]
+			if isSlowWrite && now.Sub(t.last) < 2*time.Second {
 				return true
 			}
 		}

@@ -204,6 +204,32 @@ func expectOneProblem(t *testing.T, through int, problems []rules.Problem, ends 
 	}
 }
 
+// Kafka Streams deletes the records of its repartition topics twice a minute, and waits for all replicas on running brokers.
+func TestADeletionThatWaitsForAReplicaOutOfSyncIsNoSlowRequest(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		partitions := []int32{c.ledBy(c.victim, "orders"), c.ledBy(c.bystander, "orders")}
+		c.separate(simnet.Drop, c.victim, []int{c.bystander}, brokerPort)
+		time.Sleep(time.Minute)
+		// One end of the link is demoted. The other end keeps its partition, which the demoted broker cannot fetch.
+		partition, leader := partitions[0], c.victim
+		if c.leaderOf("orders", partition, c.controller) != leader {
+			partition, leader = partitions[1], c.bystander
+		}
+		for range 4 {
+			if err := c.connect(leader).deleteRecords(partition, 1); !errors.Is(err, kerr.RequestTimedOut) {
+				t.Fatalf("want the deletion to wait for the replica that is cut off, got %v", err)
+			}
+		}
+		for _, p := range c.doctor(leader) {
+			for _, f := range append(p.Consequences, p.Finding) {
+				if f.Check == rules.RequestsSlow || f.Check == rules.ReplicationSlow {
+					t.Errorf("want no finding about slowness, got %q", f.Summary)
+				}
+			}
+		}
+	})
+}
+
 // The leader asks the coordinator whether the partition is part of the transaction.
 func TestAWriteDoesNotWaitLongForACoordinatorAcrossABrokenLink(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *cluster) {
