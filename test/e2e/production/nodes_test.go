@@ -68,8 +68,9 @@ func TestRestartUpgradeAndRenewal(t *testing.T) {
 			for _, host := range east.Hosts {
 				c.InstallBinary(host, "")
 			}
-			if out := c.Sh(c.Commands("rolling-restart.md", "Restart with one command")); strings.Count(out, "-dev (") != 3 {
-				c.Errorf("the restart has printed:\n%s\nwant the new version for all three nodes", out)
+			version := strings.Fields(strings.TrimPrefix(c.Sh("stele version"), "stele version "))[0]
+			if out := c.Sh(c.Commands("rolling-restart.md", "Restart with one command")); strings.Count(out, version) != 3 {
+				c.Errorf("the restart has printed:\n%s\nwant the version %s for all three nodes", out, version)
 			}
 		})
 		c.Suite.During("the upgrade of the features", func() {
