@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stelelog/stele/internal/admin/payload"
@@ -64,6 +65,11 @@ func (b *broker) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func TestOneClientCannotFillTheRegistryForAnother(t *testing.T) {
 	t.Parallel()
+	// In real time, a busy machine with the race detector would not load 60 MB of schemas within the timeout of a request.
+	synctest.Test(t, testOneClientCannotFillTheRegistryForAnother)
+}
+
+func testOneClientCannotFillTheRegistryForAnother(t *testing.T) {
 	const greedy, modest = 1, 2
 	log := new(memoryLog)
 	first := newBroker(log)
