@@ -63,6 +63,11 @@ func (h *httpPart) startRegistry() error {
 	large := make(chan struct{}, maxLargeRegistryRequests)
 	serve := func(w http.ResponseWriter, r *http.Request) {
 		resp := h.serveRegistry(w, r, large)
+		// Other libraries try the next node after status 503, but franz-go does so only if the connection fails. Its application
+		// would get an error whenever a node restarts.
+		if resp.Status == http.StatusServiceUnavailable && r.UserAgent() == "franz-go" {
+			panic(http.ErrAbortHandler) // net/http closes the connection
+		}
 		w.Header().Set("Content-Type", registryContentTypeFor(r))
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		// After a switchover, the next connection may reach the cluster that accepts the request.

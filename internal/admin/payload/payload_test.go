@@ -80,3 +80,22 @@ func TestDeepJSONIsNotIndented(t *testing.T) {
 		t.Errorf("got %d tokens", len(tokens))
 	}
 }
+
+func TestTheNextURLIsTriedIfARegistryIsUnavailable(t *testing.T) {
+	var urls []string
+	for _, status := range []int{http.StatusServiceUnavailable, http.StatusOK} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(status)
+			fmt.Fprint(w, "[]")
+		}))
+		defer server.Close()
+		urls = append(urls, server.URL)
+	}
+	registry, err := NewRegistry(RegistryOptions{URLs: urls})
+	if err == nil {
+		_, err = registry.Client().Subjects(t.Context())
+	}
+	if err != nil {
+		t.Errorf("got %v, want the response of the second registry", err)
+	}
+}

@@ -104,6 +104,9 @@ func NewRegistry(o RegistryOptions) (*Registry, error) {
 	if r.isBuiltIn {
 		transport, o.URLs = o.BuiltIn, []string{BuiltInURL}
 	}
+	if len(o.URLs) > 1 {
+		transport = failoverTransport{transport}
+	}
 	options := []sr.ClientOpt{sr.URLs(o.URLs...), sr.UserAgent("stele"), sr.HTTPClient(&http.Client{
 		Transport:     limitedTransport{transport, int64(r.limits.schemaBytes)},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -121,6 +124,18 @@ func NewRegistry(o RegistryOptions) (*Registry, error) {
 
 // Client returns the client of the registry's API.
 func (r *Registry) Client() *sr.Client { return r.client }
+
+// failoverTransport turns status 503 into an error, because package sr tries the next URL only after an error.
+type failoverTransport struct{ http.RoundTripper }
+
+func (t failoverTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	resp, err := t.RoundTripper.RoundTrip(r)
+	if err == nil && resp.StatusCode == http.StatusServiceUnavailable {
+		resp.Body.Close()
+		return nil, errors.New("the registry is unavailable (status 503)")
+	}
+	return resp, err
+}
 
 // limitedTransport fails the reading of a response that has more than limit bytes.
 type limitedTransport struct {

@@ -1,18 +1,21 @@
 package schemaregistry
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sr"
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
@@ -160,6 +163,47 @@ func TestOnlyTheDefaultAddressMayBeInUse(t *testing.T) {
 	options.Dir, options.Settings = t.TempDir(), []string{"schema.registry.listen=" + taken.Addr().String()}
 	if _, err := inprocess.Launch(t.Context(), options); err == nil || !strings.Contains(err.Error(), "schema.registry.listen") {
 		t.Errorf("got %v, want an error that names the setting", err)
+	}
+}
+
+func TestFranzGoUsesTheNextNodeWhileTheFirstIsStarting(t *testing.T) {
+	t.Parallel()
+	options := inprocess.Options{Dir: t.TempDir(), Node: node.Options{Registry: New}, Settings: []string{"schema.registry.listen=127.0.0.1:0"}}
+	ready := inprocess.Run(t, options)
+
+	// This broker never finds its controller.
+	port, err := harness.ReservePort()
+	must(t, err)
+	address := fmt.Sprint("127.0.0.1:", port)
+	options.Dir, options.Settings = t.TempDir(), []string{
+		"process.roles=broker", "node.id=2", "listeners=PLAINTEXT://127.0.0.1:0", "controller.quorum.voters=1@127.0.0.1:1",
+		"cluster.id=cyeFtsQ3TnKVb8HBnp5HCQ", "schema.registry.listen=" + address,
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var starting sync.WaitGroup
+	defer starting.Wait()
+	defer cancel()
+	starting.Go(func() {
+		if n, err := inprocess.Launch(ctx, options); err == nil {
+			<-ctx.Done()
+			n.Kill()
+		} else if ctx.Err() == nil {
+			t.Error(err)
+		}
+	})
+	harness.Eventually(t, time.Minute, 10*time.Millisecond, func() error {
+		resp, err := http.Get("http://" + address + "/subjects")
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		return harness.Expect(resp.StatusCode == http.StatusServiceUnavailable, "got %s, want status 503 for other clients", resp.Status)
+	})
+
+	client, err := sr.NewClient(sr.URLs("http://"+address, ready.RegistryURL()))
+	must(t, err)
+	if _, err := client.Subjects(ctx); err != nil {
+		t.Errorf("got %v, want the response of the second node", err)
 	}
 }
 
