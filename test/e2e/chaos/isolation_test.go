@@ -11,6 +11,7 @@ import (
 	"maps"
 	"net"
 	"os"
+	"os/exec"
 	"reflect"
 	"slices"
 	"strconv"
@@ -23,7 +24,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -79,11 +79,8 @@ func TestClientIsolation(t *testing.T) {
 	}
 	// A sole survivor sends its clients away, unless an operator says that the other nodes are down.
 	harness.Eventually(t, time.Minute, 200*time.Millisecond, func() error {
-		resp, err := c.requestOnce(administrator, c.broker, call.ServeAlone.Request(call.None{}), victimTimeout)
-		if err == nil {
-			_, err = call.ServeAlone.Result(resp)
-		}
-		return err
+		out, err := exec.Command(stele, "cluster", "serve-alone", "--yes", "--bootstrap-server", c.broker).CombinedOutput()
+		return harness.Expect(err == nil, "want the survivor to serve alone, got %v: %s", err, out)
 	})
 	c.beside(t, "longest waits", func(t *testing.T) {
 		c.holdOpen(t, c.broker, slices.Repeat(c.framesOfEveryAPI(4000, 200), 2*scale), 0)
