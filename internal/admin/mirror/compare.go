@@ -326,7 +326,11 @@ func (p partitionPair) endDifference() string {
 		// Equal offsets do not show equal records, until the leader has compared its log with the source's.
 		return fmt.Sprintf("%s is not being copied: %s", p.TopicPartition,
 			cmp.Or(p.leader.Error, "its leader has yet to reach the source"))
-	case p.end != p.sourceEnd:
+	case p.end > p.sourceEnd:
+		// The source's end is read first, so the mirror of a busy partition has often passed it.
+		return fmt.Sprintf("%s is mirrored up to offset %d, and the source ended at %d just before; it may still get records",
+			p.TopicPartition, p.end, p.sourceEnd)
+	case p.end < p.sourceEnd:
 		return fmt.Sprintf("%s is mirrored up to offset %d, and the source ends at %d; allow more time", p.TopicPartition,
 			p.end, p.sourceEnd)
 	case p.sourceStableEnd < p.sourceEnd:
