@@ -91,7 +91,11 @@ data:
   (printf "bootstrap.servers=%s:9092" (include "stele.service" $))
   (printf "security.protocol=%s" (include "stele.protocol" $))
   "sasl.mechanism=SCRAM-SHA-512"
-  "acks=all" "enable.idempotence=true" "isolation.level=read_committed" "auto.offset.reset=earliest" }}
+  "acks=all" "enable.idempotence=true" }}
+{{- /* A share consumer rejects these settings. `stele apply` sets their counterparts on its group. */}}
+{{- if ne (get (index $v.apply.applications $application | default dict) "kind") "share" }}
+{{- $shared = concat $shared (list "isolation.level=read_committed" "auto.offset.reset=earliest") }}
+{{- end }}
 {{- $java := append $shared (printf
   "sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=%q password=%q;"
   $application $password) }}
