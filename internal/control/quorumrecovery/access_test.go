@@ -44,7 +44,9 @@ func describeAccess(img *metadata.Image) string {
 }
 
 func TestARecoveryWithoutABackupWarnsThatRevokedAccessCanComeBack(t *testing.T) {
-	for name, records := range map[string][]metadata.Record{"a user": {password("shop", "a")}, "an ACL": {grant(1, "shop")}, "no access": nil} {
+	for name, records := range map[string][]metadata.Record{
+		"a user": {password("shop", "a")}, "an ACL": {grant(1, "shop")}, "no access": nil,
+	} {
 		plan, _ := recovered(t, options(surviving(t, records...), map[int32][]Replica{1: {orders(5, 10)}}))
 		warns := strings.Contains(strings.Join(plan.Warnings, "\n"), "no backup was read")
 		if want := len(records) > 0; warns != want {

@@ -168,7 +168,8 @@ func TestOnlyTheDefaultAddressMayBeInUse(t *testing.T) {
 
 func TestFranzGoUsesTheNextNodeWhileTheFirstIsStarting(t *testing.T) {
 	t.Parallel()
-	options := inprocess.Options{Dir: t.TempDir(), Node: node.Options{Registry: New}, Settings: []string{"schema.registry.listen=127.0.0.1:0"}}
+	settings := []string{"schema.registry.listen=127.0.0.1:0"}
+	options := inprocess.Options{Dir: t.TempDir(), Node: node.Options{Registry: New}, Settings: settings}
 	ready := inprocess.Run(t, options)
 
 	// This broker never finds its controller.
