@@ -198,22 +198,29 @@ func failedTopic(wanted *kmsg.MetadataRequestTopic, err *kerr.Error) kmsg.Metada
 }
 
 // metadataBrokers returns the unfenced brokers that have the listener, and a random one as the controller id. Any
-// broker forwards administrative requests to the active controller.
+// broker forwards administrative requests to the active controller. If all these brokers are fenced, it returns the
+// fenced brokers, and the controller id -1.
 func metadataBrokers(image *metadata.Image, listener string) ([]kmsg.MetadataResponseBroker, int32) {
-	var brokers []kmsg.MetadataResponseBroker
+	var unfenced, fenced []kmsg.MetadataResponseBroker
 	for id, registration := range image.Brokers().All() {
 		endpoint, ok := registration.Endpoint(listener)
-		if registration.Fenced || !ok {
+		if !ok {
 			continue
 		}
 		b := kmsg.NewMetadataResponseBroker()
 		b.NodeID, b.Host, b.Port, b.Rack = id, endpoint.Host, int32(endpoint.Port), registration.Rack
-		brokers = append(brokers, b)
+		if registration.Fenced {
+			fenced = append(fenced, b)
+		} else {
+			unfenced = append(unfenced, b)
+		}
 	}
-	if len(brokers) == 0 {
-		return []kmsg.MetadataResponseBroker{}, -1
+	if len(unfenced) == 0 {
+		// The last broker, or the only broker, is shutting down. librdkafka forgets every address that the list lacks, even its
+		// bootstrap servers. If it reads an empty list after the connection has closed, it connects to nobody for minutes.
+		return fenced, -1
 	}
-	return brokers, brokers[rand.IntN(len(brokers))].NodeID
+	return unfenced, unfenced[rand.IntN(len(unfenced))].NodeID
 }
 
 func describeTopic(
