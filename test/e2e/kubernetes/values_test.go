@@ -8,6 +8,7 @@ import (
 	"encoding/pem"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -49,6 +50,30 @@ func TestValuesReachObjectsThatTheAPIServerAccepts(t *testing.T) {
 			chart, test.values, test.template, test.field)
 		if got != test.want {
 			t.Errorf("with %s, %s of %s is %q, want %q", test.values, test.field, test.template, got, test.want)
+		}
+	}
+}
+
+func TestClientFilesNameTheGroupThatTheApplicationMayUse(t *testing.T) {
+	r := newRelease(t)
+	for entry, want := range map[string]string{
+		`null`:                              "",
+		`{"writes": ["a"]}`:                 "",
+		`{"reads": ["a"]}`:                  "group.id=shop",
+		`{"reads": ["a"], "kind": "share"}`: "group.id=shop",
+		`{"kind": "streams"}`:               "group.id=shop application.id=shop",
+		`{"reads": ["a"], "groups": ["shop-server"]}`:  "group.id=shop-server",
+		`{"reads": ["a"], "groups": ["other", "sh*"]}`: "group.id=shop",
+		`{"reads": ["a"], "groups": ["shop.*"]}`:       "",
+		`{"reads": ["a"], "groups": ["eu", "us"]}`:     "",
+		`{"reads": ["a"], "groups": []}`:               "",
+	} {
+		file := r.sh(`helm template stele %s --set-json 'apply={"applications": {"other": {}, "shop": %s}}' \
+			--show-only templates/secrets.yaml | sed -n '/name: stele-app-shop/,$ s/^  java.properties: //p' | base64 --decode`,
+			chart, entry)
+		names := regexp.MustCompile(`(?m)^(group|application)\.id=.*`).FindAllString(file, -1)
+		if got := strings.Join(names, " "); got != want {
+			t.Errorf("for the entry %s, java.properties has %q, want %q", entry, got, want)
 		}
 	}
 }

@@ -87,6 +87,27 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- toJson $secrets }}
 {{- end }}
 
+{{/*
+The group.id in the client files of an application, as `stele apply` chooses it. The argument has the application's name and
+its entry (spec). The result is empty if the application reads nothing, or has to choose among several groups.
+*/}}
+{{- define "stele.groupID" -}}
+{{- $consumes := or .spec.reads .spec.owns (has .spec.kind (list "streams" "connect")) }}
+{{- $groups := dig "groups" (list .name) .spec | toStrings }}
+{{- $mayUseOwnName := has .name $groups }}
+{{- range $groups }}
+{{- if and (hasSuffix "*" .) (hasPrefix (trimSuffix "*" .) $.name) }}
+{{- $mayUseOwnName = true }}
+{{- end }}
+{{- end }}
+{{- $hasOneGroup := and (eq (len $groups) 1) (regexMatch `^[\w.-]+$` (first $groups | toString)) }}
+{{- if and $consumes $mayUseOwnName }}
+{{- .name }}
+{{- else if and $consumes $hasOneGroup }}
+{{- first $groups }}
+{{- end }}
+{{- end }}
+
 {{/* The variable in which the job has the generated password of an application. The argument is the application's name. */}}
 {{- define "stele.passwordVariable" -}}
 PASSWORD_OF_{{ upper . | replace "-" "_" }}

@@ -92,13 +92,20 @@ data:
   (printf "security.protocol=%s" (include "stele.protocol" $))
   "sasl.mechanism=SCRAM-SHA-512"
   "acks=all" "enable.idempotence=true" }}
+{{- $spec := index $v.apply.applications $application | default dict }}
+{{- with include "stele.groupID" (dict "name" $application "spec" $spec) }}
+{{- $shared = append $shared (print "group.id=" .) }}
+{{- end }}
 {{- /* A share consumer rejects these settings. `stele apply` sets their counterparts on its group. */}}
-{{- if ne (get (index $v.apply.applications $application | default dict) "kind") "share" }}
+{{- if ne (get $spec "kind") "share" }}
 {{- $shared = concat $shared (list "isolation.level=read_committed" "auto.offset.reset=earliest") }}
 {{- end }}
 {{- $java := append $shared (printf
   "sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=%q password=%q;"
   $application $password) }}
+{{- if eq (get $spec "kind") "streams" }}
+{{- $java = append $java (print "application.id=" $application) }}
+{{- end }}
 {{- $librdkafka := concat $shared (list (print "sasl.username=" $application) (print "sasl.password=" $password)) }}
 {{- $librdkafka = concat $librdkafka (list "partitioner=murmur2_random" "reconnect.backoff.max.ms=1000") }}
 {{- if $v.tls.enabled }}
