@@ -327,8 +327,10 @@ func (p partitionPair) endDifference() string {
 		return fmt.Sprintf("%s is not being copied: %s", p.TopicPartition,
 			cmp.Or(p.leader.Error, "its leader has yet to reach the source"))
 	case p.end > p.sourceEnd:
-		// The source's end is read first, so the mirror of a busy partition has often passed it.
-		return fmt.Sprintf("%s is mirrored up to offset %d, and the source ended at %d just before; it may still get records",
+		// The source's end is read first, so the mirror of a busy partition has often passed it. The offsets alone do not
+		// tell that from a source that has just lost records.
+		return fmt.Sprintf("%s is mirrored up to offset %d, and the source ended at %d just before; that is normal while "+
+			"producers write, and otherwise `stele mirror status` says whether the source has lost records",
 			p.TopicPartition, p.end, p.sourceEnd)
 	case p.end < p.sourceEnd:
 		return fmt.Sprintf("%s is mirrored up to offset %d, and the source ends at %d; allow more time", p.TopicPartition,

@@ -72,15 +72,15 @@ func TestTheLagIsUnknownUnlessEveryLeaderHasReportedInTheCurrentState(t *testing
 func TestAPlannedPromotionWaitsForEveryDifference(t *testing.T) {
 	t.Parallel()
 	for want, change := range map[string]func(*extension.MirrorPartition, *extension.SourceTopic){
-		"":                         func(*extension.MirrorPartition, *extension.SourceTopic) {},
-		"mirrored up to offset 9":  func(p *extension.MirrorPartition, _ *extension.SourceTopic) { p.HighWatermark = 9 },
-		"mirrored up to offset 11": func(p *extension.MirrorPartition, _ *extension.SourceTopic) { p.HighWatermark = 11 },
-		"is not being copied":      func(p *extension.MirrorPartition, _ *extension.SourceTopic) { p.LagRecords = -1 },
-		"a transaction is open":    func(_ *extension.MirrorPartition, s *extension.SourceTopic) { s.StableEnds[0] = 8 },
-		"has uncommitted records":  func(_ *extension.MirrorPartition, s *extension.SourceTopic) { s.LogEnds[0] = 12 },
-		"does not return the end":  func(_ *extension.MirrorPartition, s *extension.SourceTopic) { s.Ends[0] = -1 },
-		"has 1 partitions here":    func(_ *extension.MirrorPartition, s *extension.SourceTopic) { s.Ends = []int64{10, 0} },
-		"does not show topic":      func(_ *extension.MirrorPartition, s *extension.SourceTopic) { s.ID = kafka.UUID{2, 2} },
+		"":                        func(*extension.MirrorPartition, *extension.SourceTopic) {},
+		"at 10; allow more time":  func(p *extension.MirrorPartition, _ *extension.SourceTopic) { p.HighWatermark = 9 },
+		"source has lost records": func(p *extension.MirrorPartition, _ *extension.SourceTopic) { p.HighWatermark = 11 },
+		"is not being copied":     func(p *extension.MirrorPartition, _ *extension.SourceTopic) { p.LagRecords = -1 },
+		"a transaction is open":   func(_ *extension.MirrorPartition, s *extension.SourceTopic) { s.StableEnds[0] = 8 },
+		"has uncommitted records": func(_ *extension.MirrorPartition, s *extension.SourceTopic) { s.LogEnds[0] = 12 },
+		"does not return the end": func(_ *extension.MirrorPartition, s *extension.SourceTopic) { s.Ends[0] = -1 },
+		"has 1 partitions here":   func(_ *extension.MirrorPartition, s *extension.SourceTopic) { s.Ends = []int64{10, 0} },
+		"does not show topic":     func(_ *extension.MirrorPartition, s *extension.SourceTopic) { s.ID = kafka.UUID{2, 2} },
 	} {
 		view, source := caughtUpView(), sourceEndingAt(10)
 		change(&view.Partitions[0], &source)
