@@ -1,6 +1,9 @@
 package adapter;
 
+import java.io.File;
+import java.io.IOException;
 import java.net.InetSocketAddress;
+import java.nio.file.Files;
 import java.security.KeyPair;
 import java.security.KeyPairGenerator;
 import java.security.NoSuchAlgorithmException;
@@ -13,6 +16,7 @@ import kafka.server.SharedServer;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.common.metrics.KafkaMetric;
+import org.apache.kafka.common.utils.Utils;
 import org.apache.kafka.raft.DynamicVoters;
 import org.apache.kafka.test.TestUtils;
 
@@ -72,6 +76,13 @@ public final class Hooks {
         return (KafkaMetric) metrics.values().stream()
             .filter(metric -> metric.metricName().name().endsWith("-throttle-time-max"))
             .findFirst().orElseThrow();
+    }
+
+    /** Removes a directory in such a way that a running node finds either all of its files or none. */
+    public static void removeAtOnce(File dir) throws IOException {
+        File movedAway = new File(dir.getPath() + ".removed");
+        Files.move(dir.toPath(), movedAway.toPath());
+        Utils.delete(movedAway);
     }
 
     /** Waits until every running node has applied the metadata that any of them has now. */

@@ -55,6 +55,25 @@ public final class Patcher {
         replace(quotas, "verifyThrottleTimeMetric", "");
         replace(quotas, "verifyThrottleTimeRequestChannelMetric", "");
         replace(quotas, "waitForQuotaUpdate", "adapter.Hooks.awaitMetadata();");
+
+        // JUnit's timeout of 60 s cannot interrupt a read from a socket. Each of two expected failures would wait for five minutes.
+        CtMethod connect = ClassPool.getDefault().getMethod("org.apache.kafka.server.IntegrationTestUtils", "connect");
+        connect.insertAfter("$_.setSoTimeout(65000);");
+        write(connect.getDeclaringClass());
+
+        patchLogDirFailure();
+    }
+
+    /** Adapts the step that destroys a log directory. Kafka notices that only at its next write, but Stele also looks for it. */
+    private static void patchLogDirFailure() throws Exception {
+        String test = "kafka.server.LogDirFailureTest";
+        // The test deletes one file after the other. Stele replaces removed files, so the directory might never be empty.
+        replace(test, "$anonfun$causeLogDirFailure$1", "adapter.Hooks.removeAtOnce($1);");
+        // The test then expects that rolling a log fails. If Stele has already taken the directory offline, there is no log.
+        CtMethod roll = ClassPool.getDefault().getMethod(test, "$anonfun$causeLogDirFailure$2");
+        roll.addCatch("throw new org.apache.kafka.common.errors.KafkaStorageException($e);",
+            ClassPool.getDefault().get("java.util.NoSuchElementException"));
+        write(roll.getDeclaringClass());
     }
 
     /** Sends a server's start, its stop and the getters of its parts to {@link Internals}. */
