@@ -1,5 +1,6 @@
 package adapter;
 
+import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
@@ -181,10 +182,17 @@ record Internals(Node node, Object server) {
             }
 
             List<CompletableFuture<AclDeleteResult>> deleteAcls(Object context, List<AclBindingFilter> filters) throws Exception {
+                List<CompletableFuture<AclDeleteResult>> results = new ArrayList<>();
                 try (Admin admin = Node.controller().admin()) {
-                    admin.deleteAcls(filters).all().get();
+                    for (AclBindingFilter filter : filters) {
+                        // A test waits until the brokers have dropped the ACLs in this result. With an empty result, the
+                        // test's next request could reach a broker before the deletion does.
+                        var deleted = admin.deleteAcls(List.of(filter)).all().get();
+                        var deletions = deleted.stream().map(AclDeleteResult.AclBindingDeleteResult::new).toList();
+                        results.add(CompletableFuture.completedFuture(new AclDeleteResult(deletions)));
+                    }
                 }
-                return Collections.nCopies(filters.size(), CompletableFuture.completedFuture(new AclDeleteResult(List.of())));
+                return results;
             }
         });
         return Option.apply(Plugin.wrapInstance(authorizer, null, "authorizer.class.name"));
