@@ -140,7 +140,8 @@ func TestApplyFindsDriftAndPrunesWithoutLockingOutTheAdministrator(t *testing.T)
 	a.apply(nothing, "--prune --yes", 0, "- user shop", "- quota of default user")
 	a.ok(a.admin, "x\n", "produce", "orders")
 	a.apply(nothing, "--prune --delete-records --yes", 0, "- topic orders")
-	a.apply(nothing, "--check --prune", 1, "in 4 places", "User:ann: allow all on the cluster (of an administrator")
+	a.apply(nothing, "--check --prune", 1, "in 5 places", "user ann: an administrator",
+		"User:ann: allow all on the cluster (of an administrator")
 }
 
 func TestApplyDoesNotWaitAfterARejectedLogin(t *testing.T) {

@@ -51,10 +51,40 @@ func (c *comparison) compareUsers() {
 		for _, name := range omitted {
 			c.add(Change{Action: Delete, Kind: OfUser, Name: name})
 		}
+		c.keepOmittedAdministrators()
 	} else if c.options.Prune && len(omitted) > 0 {
 		c.warn("No user is deleted, because this cluster does not show which users are nodes or administrators. "+
 			"The file omits %s; `stele user delete` deletes a user.", strings.Join(omitted, ", "))
 	}
+}
+
+// keepOmittedAdministrators lists the users who administer the cluster through ACLs, and whom the file does not name. Somebody
+// who looks for the access that a former colleague has left behind would otherwise see the ACLs, but not the password.
+func (c *comparison) keepOmittedAdministrators() {
+	if !c.listsUsers() {
+		return
+	}
+	isInFile := c.principalsInFile()
+	for _, name := range c.cluster.Users {
+		principal := principalOf(name)
+		administersByACL := c.isAdministrator(principal) && !slices.Contains(c.cluster.SuperUsers, principal)
+		if administersByACL && !isInFile[principal] {
+			c.Kept = append(c.Kept, Change{Action: Delete, Kind: OfUser, Name: name,
+				Detail: "an administrator, whom --prune deletes only after `stele acl remove` has deleted its ACLs"})
+		}
+	}
+}
+
+// principalsInFile returns the principals that have a user or an ACL in the file.
+func (c *comparison) principalsInFile() map[string]bool {
+	principals := map[string]bool{}
+	for _, user := range c.file.Users {
+		principals[principalOf(user.Name)] = true
+	}
+	for a := range c.file.ACLs {
+		principals[a.Principal] = true
+	}
+	return principals
 }
 
 // listsUsers reports whether the file has one of the sections that together list all users.
@@ -100,13 +130,7 @@ func (c *comparison) compareACLs() {
 		return
 	}
 	missing := maps.Clone(c.file.ACLs)
-	isInFile := map[string]bool{}
-	for _, user := range c.file.Users {
-		isInFile[principalOf(user.Name)] = true
-	}
-	for a := range c.file.ACLs {
-		isInFile[a.Principal] = true
-	}
+	isInFile := c.principalsInFile()
 	var omitted []ACL
 	for _, a := range c.cluster.ACLs {
 		delete(missing, a)

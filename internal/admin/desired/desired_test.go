@@ -199,6 +199,25 @@ func TestAnOmittedACLOfAnAdministratorIsListedAsKept(t *testing.T) {
 	}
 }
 
+func TestTheUserOfAnOmittedAdministratorIsListedAsKept(t *testing.T) {
+	for text, want := range map[string][]string{
+		"users: {node: }":        {"ops"},
+		"users: {node: , ops: }": nil,
+		"{users: {node: }, acls: [{principal: User:ops, operations: [alter], cluster: true}]}": nil,
+		"acls: []": nil, // the file says nothing about users
+	} {
+		var keptUsers []string
+		for _, kept := range Compare(mustParse(t, text), exampleCluster(), Options{Prune: true}).Kept {
+			if kept.Kind == OfUser {
+				keptUsers = append(keptUsers, kept.Name)
+			}
+		}
+		if !slices.Equal(keptUsers, want) {
+			t.Errorf("%s: the plan lists the users %q as kept, want %q", text, keptUsers, want)
+		}
+	}
+}
+
 func TestPruneKeepsTheSettingsThatProtectRecordsOrNotify(t *testing.T) {
 	file := mustParse(t, "{settings: {}, topics: {orders: }}")
 	for _, name := range []string{
