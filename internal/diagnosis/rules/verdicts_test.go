@@ -220,6 +220,20 @@ func TestAFailedLoginNamesTheChangeOfThePassword(t *testing.T) {
 	}
 }
 
+func TestFailedLoginsThatHaveStoppedSayWhenTheWarningEnds(t *testing.T) {
+	t.Parallel()
+	for sinceLatest, wantEnd := range map[time.Duration]bool{time.Second: false, 40 * time.Second: true} {
+		s := healthySnapshot()
+		s.suffer(1, activity.Connection, "", activity.AuthenticationFailed, "")
+		login := &s.health(1).Symptoms[0]
+		login.Ongoing, login.LatestMs = false, sinceLatest.Milliseconds()
+		evidence := strings.Join(s.Diagnose().Findings[0].Evidence, "; ")
+		if strings.Contains(evidence, "this warning ends within") != wantEnd {
+			t.Errorf("%s after the last failure: got %q, want the warning's end in it: %t", sinceLatest, evidence, wantEnd)
+		}
+	}
+}
+
 func TestADenialThatHasStoppedIsANoteUnlessAccessWasTakenAway(t *testing.T) {
 	t.Parallel()
 	s := healthySnapshot()
