@@ -217,7 +217,7 @@ applications: ## running applications with a node down, and through restores and
 
 production: $(PRODUCTION_PARTS) ## the guides on the cluster of stele init, with applications, a backup and a standby; needs root
 
-NODE_TESTS     := Kills|Upgrade|FourthBroker|RoutineOperations|Rotation|Password
+NODE_TESTS     := Kills|AreKilled|Upgrade|FourthBroker|RoutineOperations|Rotation|Password
 RECOVERY_TESTS := Restore|Undo|Outage|Disks
 ON_PRODUCTION  := $(TEST) -tags interop,invariants -timeout 30m -v ./test/e2e/production
 
