@@ -293,7 +293,7 @@ func (s *Snapshot) requestsFailing(all []*Symptom) Finding {
 	return f
 }
 
-// pastConnectionFailureTime is how long after their last occurrence failed connections count as stopped. A client on default
+// pastConnectionFailureTime is after how long without a failed connection the finding mentions the pause. A client on default
 // settings that keeps trying does so at least every 10 seconds.
 const pastConnectionFailureTime = 15 * time.Second
 
@@ -305,8 +305,9 @@ func connectionsFailing(all []*Symptom) Finding {
 	// The finding outlasts a repair, because a rejected client often exits. Without this line, the repair would seem to have failed.
 	mayContinue := func(y *Symptom) bool { return y.Ongoing || y.LatestMs < pastConnectionFailureTime.Milliseconds() }
 	if !slices.ContainsFunc(all, mayContinue) {
-		f.Evidence = append(f.Evidence, "the failures have stopped, so the client is either repaired or no longer running; unless "+
-			"they return, this warning ends within "+humanize.Duration(activity.Memory))
+		f.Evidence = append(f.Evidence, "no connection has failed in the last "+humanize.Duration(pastConnectionFailureTime)+
+			", so the client is repaired, has stopped, or tries rarely; unless it fails again, this warning ends within "+
+			humanize.Duration(activity.Memory))
 	}
 	who := sufferers(all)
 	switch all[0].Error {
