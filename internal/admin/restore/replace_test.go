@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -145,28 +146,39 @@ func (x *transfer) run(ctx context.Context, producer *kgo.Client) error {
 	return producer.EndTransaction(ctx, kgo.TryCommit)
 }
 
-// expectWholeOrGone checks that each transfer has survived everywhere or nowhere, and has failed only if the restore says so.
-func expectWholeOrGone(c *virtual.Trio, transfers []*transfer, warnings []string) error {
-	values := map[string]string{}
+// expectWholeOrGone checks that each transfer has survived everywhere or nowhere.
+func expectWholeOrGone(c *virtual.Trio, transfers []*transfer) error {
+	values := map[string][]string{}
 	for _, topic := range []string{"credits", "debits"} {
-		if err := c.ExpectValues(topic, ""); err != nil {
-			values[topic] = err.Error() // has the values
+		var err error
+		if values[topic], err = c.Values(topic); err != nil {
+			return fmt.Errorf("read %s: %w", topic, err)
 		}
 	}
 	var errs []error
 	for _, x := range transfers {
 		survived := map[bool][]string{}
 		for _, topic := range x.topics {
-			isThere := strings.Contains(values[topic], x.name)
+			isThere := slices.Contains(values[topic], x.name)
 			survived[isThere] = append(survived[isThere], topic)
 		}
 		if x.commitsOffset {
 			isThere := c.Committed("orders", "orders")[0] == 2
 			survived[isThere] = append(survived[isThere], "the offset")
 		}
-		isReported := strings.Contains(strings.Join(warnings, "\n"), x.name)
 		errs = append(errs,
 			harness.Expect(len(survived) == 1, "%s is in %v but not in %v, want all or nothing", x.name, survived[true], survived[false]),
+			harness.Expect(x.err == nil || len(survived[true]) == 0, "%s has failed with %v, but is in %v", x.name, x.err, survived[true]))
+	}
+	return errors.Join(errs...)
+}
+
+// expectNoNeedlessFailure checks that a transfer has failed only if the restore says so, and has touched a replaced topic.
+func expectNoNeedlessFailure(transfers []*transfer, warnings []string) error {
+	var errs []error
+	for _, x := range transfers {
+		isReported := strings.Contains(strings.Join(warnings, "\n"), x.name)
+		errs = append(errs,
 			harness.Expect(x.err == nil || isReported, "%s has failed with %v, want it to go on or to be reported", x.name, x.err),
 			harness.Expect(x.topics[0] != "credits" || !isReported, "%s was aborted, although it has touched no replaced topic", x.name))
 	}
@@ -174,11 +186,13 @@ func expectWholeOrGone(c *virtual.Trio, transfers []*transfer, warnings []string
 }
 
 func TestATransactionSurvivesInAllReplacedTopicsOrInNone(t *testing.T) {
-	for _, crashes := range []bool{false, true} {
-		t.Run(fmt.Sprint("the command crashes ", crashes), func(t *testing.T) {
+	for name, tc := range map[string]struct{ crashes, knowsOldTopics bool }{
+		"new producers": {}, "the command crashes": {crashes: true}, "producers that have used the old topics": {knowsOldTopics: true},
+	} {
+		t.Run(name, func(t *testing.T) {
 			withBank(t, func(t *testing.T, c *virtual.Trio) {
 				step := int64(1)
-				for transferAtStep(c, step, crashes) {
+				for transferAtStep(c, step, tc.crashes, tc.knowsOldTopics) {
 					step++
 				}
 			})
@@ -186,9 +200,17 @@ func TestATransactionSurvivesInAllReplacedTopicsOrInNone(t *testing.T) {
 	}
 }
 
+// writeAndAbort makes a producer learn the present IDs of the topics, and begins its next transaction.
+func writeAndAbort(c *virtual.Trio, producer *kgo.Client) {
+	ctx := c.T.Context()
+	c.Must(producer.ProduceSync(ctx, &kgo.Record{Topic: "credits"}, &kgo.Record{Topic: "debits"}).FirstErr())
+	c.Must(producer.EndTransaction(ctx, kgo.TryAbort))
+	c.Must(producer.BeginTransaction())
+}
+
 // transferAtStep runs the command, and starts transactions before its request with the number step. It returns false if the command
 // has fewer requests.
-func transferAtStep(c *virtual.Trio, step int64, crashes bool) bool {
+func transferAtStep(c *virtual.Trio, step int64, crashes, knowsOldTopics bool) bool {
 	version1 := []kgo.Opt{kgo.MaxVersions(kversion.V3_7_0())} // such a producer sends AddPartitionsToTxn itself
 	transfers := []*transfer{
 		{name: "credit-first", topics: []string{"credits", "debits"}},
@@ -203,12 +225,17 @@ func transferAtStep(c *virtual.Trio, step int64, crashes bool) bool {
 		x.name = fmt.Sprintf("%s-%d.", x.name, step)
 		producer := newTransactionalProducer(c, x.name, x.options...)
 		defer producer.Close()
+		if knowsOldTopics {
+			writeAndAbort(c, producer)
+		}
 		running.Go(func() {
 			ctx, cancel := context.WithTimeout(c.T.Context(), 3*time.Minute)
 			defer cancel()
 			select {
 			case <-begin:
-				x.err = x.run(ctx, producer)
+				if x.err = x.run(ctx, producer); x.err != nil {
+					_ = producer.EndTransaction(ctx, kgo.TryAbort) // fails if the restore has fenced the producer
+				}
 			case <-ctx.Done():
 			}
 		})
@@ -217,6 +244,9 @@ func transferAtStep(c *virtual.Trio, step int64, crashes bool) bool {
 	planned, err := replaceBank(c, func([]byte) bool {
 		if requests.Add(1) != step {
 			return false
+		}
+		if !knowsOldTopics {
+			<-time.After(time.Second) // a broker that lags would tell a new producer of the old topics
 		}
 		close(begin)
 		<-time.After(time.Second) // each transaction gets as far as it can
@@ -234,7 +264,12 @@ func transferAtStep(c *virtual.Trio, step int64, crashes bool) bool {
 	}
 	running.Wait()
 	c.Client.PurgeTopicsFromClient("credits", "debits")
-	if err = errors.Join(err, expectWholeOrGone(c, transfers, warnings)); err != nil {
+	// The restore cannot see a producer that only remembers the old topics, so its output says to restart all producers. franz-go
+	// rejects a new topic ID. A producer of version 1 is out of sequence if the marker of its last transaction has reached the copy.
+	if !knowsOldTopics {
+		err = errors.Join(err, expectNoNeedlessFailure(transfers, warnings))
+	}
+	if err = errors.Join(err, expectWholeOrGone(c, transfers)); err != nil {
 		c.T.Errorf("with transactions before request %d: %v", step, err)
 	}
 	return isReached

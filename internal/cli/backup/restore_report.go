@@ -261,6 +261,7 @@ func printStepsAfterRestore(e *command.Env, r *restore.Restore, o restore.Option
 		e.PrintLine("Restart the idempotent and transactional producers that kept running: " +
 			"they can fail with a fatal error.")
 	case o.Replace && len(r.Topics) > 0:
+		e.PrintLine("Restart the producers of these topics that kept running: they can fail, for example with UNKNOWN_TOPIC_ID.")
 		e.PrintLine("Until the next restore point, a restore of the cluster would bring the replaced topics back. " +
 			"Take one now:")
 		e.PrintLine("  stele backup create after-restore-%x", r.Topics[0].ID[:4]) // the random ID makes the name unique

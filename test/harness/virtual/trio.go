@@ -155,6 +155,27 @@ func (c *Trio) NewClient(options ...kgo.Opt) *kgo.Client {
 // seconds on, the broker's fetches time out, and it loses the controller altogether.
 func (c *Trio) LagMetadata(id int, by time.Duration) { c.metadataLag[id].Store(int64(by)) }
 
+// MoveToLaggingBroker makes the first node the leader of all partitions of a topic. It returns when the other nodes have
+// resigned, about a second before the first node learns of its leadership.
+func (c *Trio) MoveToLaggingBroker(topic string) {
+	c.T.Helper()
+	ctx, lagging := c.T.Context(), c.IDs[0]
+	replicas := []int32{int32(lagging), int32(c.IDs[1]), int32(c.IDs[2])}
+	var assignments kadm.AlterPartitionAssignmentsReq
+	for partition := range int32(3) {
+		assignments.Assign(topic, partition, replicas)
+	}
+	assigned, err := c.Admin.AlterPartitionAssignments(ctx, assignments)
+	c.Must(errors.Join(err, assigned.Error()))
+	c.LagMetadata(lagging, sweepLag)
+	<-time.After(sweepLag) // the fetch that is in flight has no lag yet
+	elect := kmsg.NewPtrElectLeadersRequest()
+	elect.Topics = []kmsg.ElectLeadersRequestTopic{{Topic: topic, Partitions: []int32{0, 1, 2}}}
+	_, err = elect.RequestWith(ctx, c.Client.Broker(c.IDs[1]))
+	c.Must(err)
+	<-time.After(sweepLag / 10)
+}
+
 // controllerConn is a node's connection to a controller. It delays the responses that carry the metadata log.
 type controllerConn struct {
 	net.Conn
@@ -313,10 +334,20 @@ func (c *Trio) Committed(group, topic string) (offsets [3]int64) {
 // ExpectValues returns an error unless a consumer with read_committed gets exactly these values from a topic. want has them
 // sorted and separated by spaces. It waits for a failover of the leaders.
 func (c *Trio) ExpectValues(topic, want string) error {
+	values, err := c.Values(topic)
+	if err != nil {
+		return err
+	}
+	got := strings.Join(values, " ")
+	return harness.Expect(got == want, "want the values %q in %s, got %q", want, topic, got)
+}
+
+// Values returns the committed values of a topic, sorted. It fails if a transaction stays open.
+func (c *Trio) Values(topic string) ([]string, error) {
 	ctx := c.T.Context()
 	state, err := admin.DescribeTopicState(ctx, c.Client, topic)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	retrier := admin.NewRetrier(c.Client)
 	var values []string
@@ -324,7 +355,7 @@ func (c *Trio) ExpectValues(topic, want string) error {
 		start, startErr := retrier.OffsetAt(ctx, &p, admin.AtLogStart)
 		end, endErr := retrier.OffsetAt(ctx, &p, admin.AtHighWatermark)
 		if err := errors.Join(startErr, endErr); err != nil {
-			return err
+			return nil, err
 		}
 		for position := start; position < end; {
 			var fetched *kmsg.FetchResponseTopicPartition
@@ -338,7 +369,7 @@ func (c *Trio) ExpectValues(topic, want string) error {
 				return err
 			})
 			if err != nil {
-				return err
+				return nil, err
 			}
 			options := kgo.ProcessFetchPartitionOpts{
 				Offset: position, IsolationLevel: kgo.ReadCommitted(), Topic: topic, Partition: p.Partition,
@@ -348,12 +379,12 @@ func (c *Trio) ExpectValues(topic, want string) error {
 				values = append(values, string(record.Value))
 			}
 			if next <= position {
-				return fmt.Errorf("a fetch of %s-%d at %d has made no progress, want to read up to %d", topic, p.Partition, position, end)
+				return nil, fmt.Errorf("a fetch of %s-%d at %d has made no progress, want to read up to %d",
+					topic, p.Partition, position, end)
 			}
 			position = next
 		}
 	}
 	slices.Sort(values)
-	got := strings.Join(values, " ")
-	return harness.Expect(got == want, "want the values %q in %s, got %q", want, topic, got)
+	return values, nil
 }
