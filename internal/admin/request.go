@@ -18,7 +18,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/call"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // electionTimeout is how long a leader that was just elected may take to know its high watermark.
@@ -98,13 +100,17 @@ func CheckNoneFenced(ctx context.Context, client *kgo.Client) error {
 
 // RequestCoordinators sends req to every broker. topic is the internal topic whose leaders hold the requested state.
 // It returns the successful responses, and in missing why they may not cover all of it; err is set if there are none.
+// req must ask for its extension.Coverage, and outcome returns the error code and the tags of a response.
 func RequestCoordinators(ctx context.Context, client *kgo.Client, what, topic string, req kmsg.Request,
-	errorCode func(kmsg.Response) int16,
+	outcome func(kmsg.Response) (errorCode int16, tags *kmsg.Tags),
 ) (responses []kgo.ResponseShard, missing, err error) {
 	var responded []int32
+	var coverages []*extension.Coverage
 	for _, shard := range client.RequestSharded(ctx, req) {
 		if shard.Err == nil {
-			shard.Err = kerr.ErrorForCode(errorCode(shard.Resp))
+			errorCode, tags := outcome(shard.Resp)
+			shard.Err = kerr.ErrorForCode(errorCode)
+			coverages = append(coverages, extension.CoverageOf(tags))
 		}
 		if errors.Is(shard.Err, io.EOF) {
 			// The protocol has no error for a list that exceeds the broker's limit on one response.
@@ -123,9 +129,18 @@ func RequestCoordinators(ctx context.Context, client *kgo.Client, what, topic st
 		return nil, nil, err
 	}
 	if missing == nil {
-		missing = checkLeaders(ctx, client, topic, responded)
+		missing = cmp.Or(checkLeaders(ctx, client, topic, responded), CheckCoverage(topic, coverages))
 	}
 	return responses, missing, nil
+}
+
+// CheckCoverage returns a transient error if the responses of all brokers lack a coordinator of an internal topic.
+func CheckCoverage(topic string, responses []*extension.Coverage) error {
+	if uncovered := extension.Uncovered(responses); uncovered > 0 {
+		return Unavailable("no broker has responded for %s of %s, as happens while brokers fail or start; try again, and "+
+			"if the error stays, run `stele doctor`", humanize.Plural(uncovered, "partition"), topic)
+	}
+	return nil
 }
 
 // checkLeaders returns an error unless each partition of an internal topic is led by one of the brokers.

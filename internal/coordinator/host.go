@@ -377,19 +377,33 @@ func readShardOf[T any, S machine[R], R any](
 }
 
 // listAll concatenates what list returns for each shard. It skips a shard that this broker no longer coordinates.
-func listAll[T any, S machine[R], R any](ctx context.Context, h *host[S, R], list func(S, time.Time) []T) ([]T, error) {
+func listAll[T any, S machine[R], R any](
+	ctx context.Context, h *host[S, R], list func(S, time.Time) []T,
+) ([]T, extension.Coverage, error) {
 	if h.isClosed() || h.broker.IsIsolated() {
-		return nil, timeline.ErrCoordinatorNotAvailable
+		return nil, extension.Coverage{}, timeline.ErrCoordinatorNotAvailable
 	}
 	var listed []T
+	coverage := h.emptyCoverage()
 	for _, one := range h.all() {
 		part, err := read(ctx, one, list)
-		if err != nil && !errors.Is(err, timeline.ErrNotCoordinator) {
-			return nil, err
+		if errors.Is(err, timeline.ErrNotCoordinator) {
+			continue
+		}
+		if err != nil {
+			return nil, extension.Coverage{}, err
 		}
 		listed = append(listed, part...)
+		coverage.Covered = append(coverage.Covered, one.id)
 	}
-	return listed, nil
+	return listed, coverage, nil
+}
+
+// emptyCoverage returns the coverage of a request that has reached no shard yet.
+func (h *host[S, R]) emptyCoverage() extension.Coverage {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	return extension.Coverage{Partitions: h.partitions}
 }
 
 // apply loads and unloads shards to match img, and returns the previous image. See Runtime.Apply.

@@ -66,7 +66,7 @@ func TestWritesBelowMinISRNeverBecomeVisible(t *testing.T) {
 		}
 		nothingNew := func() {
 			t.Helper()
-			listed, err := r.ListGroups(t.Context(), nil, nil)
+			listed, _, err := r.ListGroups(t.Context(), nil, nil)
 			for _, g := range listed {
 				if g.Group == "new" || g.Group == "fresh" {
 					t.Errorf("%s is listed", g.Group)

@@ -35,7 +35,7 @@ func TestSegmentWrittenByKafkaLoads(t *testing.T) {
 		defer r.Close()
 		waitActive(t, r)
 
-		listed, err := r.ListGroups(t.Context(), nil, nil)
+		listed, _, err := r.ListGroups(t.Context(), nil, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/coordinator/group"
@@ -24,10 +23,10 @@ func (r *Runtime) MirrorOffsets(ctx context.Context, link string, copied extensi
 
 // GroupsOfLink combines group.Shard.GroupsOfLink of all shards. It fails like ListGroups.
 func (r *Runtime) GroupsOfLink(ctx context.Context, link string) (extension.LocalGroups, error) {
-	byShard, err := listAll(ctx, r.host, func(s *group.Shard, _ time.Time) [][]extension.LocalGroup {
-		return [][]extension.LocalGroup{s.GroupsOfLink(link)}
+	groups, coverage, err := listAll(ctx, r.host, func(s *group.Shard, _ time.Time) []extension.LocalGroup {
+		return s.GroupsOfLink(link)
 	})
-	return extension.LocalGroups{Coordinators: len(byShard), Groups: slices.Concat(byShard...)}, err
+	return extension.LocalGroups{Coordinators: len(coverage.Covered), Groups: groups}, err
 }
 
 // lowerMirroredOffsets calls group.Shard.LowerMirroredOffsets on all shards. Loading ones are skipped; see watchLoad.

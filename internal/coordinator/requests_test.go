@@ -93,7 +93,9 @@ func TestRequestsWithoutTheShard(t *testing.T) {
 		tx.Close()
 		r.Elected(0, 5, newMemoryPartition())
 		check(timeline.ErrCoordinatorNotAvailable)
-		expect(t, "true true", errorOf(r.ListGroups(ctx, nil, nil)) != nil, errorOf(tx.List(ctx, txn.Filter{})) != nil)
+		_, _, groupsErr := r.ListGroups(ctx, nil, nil)
+		_, _, transactionsErr := tx.List(ctx, txn.Filter{})
+		expect(t, "true true", groupsErr != nil, transactionsErr != nil)
 	})
 }
 
@@ -123,7 +125,7 @@ func TestGroupQueriesSpanShards(t *testing.T) {
 		}())
 		stats, loaded := r.Stats(ctx)
 		expect(t, "2 3 1 6", loaded, stats.Groups[group.Empty], stats.Members, stats.Offsets)
-		listed, err := r.ListGroups(ctx, []string{"empty"}, nil)
+		listed, _, err := r.ListGroups(ctx, []string{"empty"}, nil)
 		expect(t, "[{c  Empty classic} {f  Empty classic} {a  Empty classic}] <nil>", listed, err)
 		before := r.Activity()
 		p.fail(errNotEnough)
@@ -312,7 +314,7 @@ func TestMarkerRetriesBackOffAndAreCounted(t *testing.T) {
 		synctest.Wait() // a retry is due at this instant
 		stats, loaded := tx.Stats(t.Context())
 		expect(t, "{map[CompleteAbort:1 CompleteCommit:1 PrepareCommit:1] 1 1 1 1} 1", stats, loaded)
-		listed, err := tx.List(t.Context(), txn.Filter{States: []txn.State{txn.PrepareCommit}, Duration: -1})
+		listed, _, err := tx.List(t.Context(), txn.Filter{States: []txn.State{txn.PrepareCommit}, Duration: -1})
 		expect(t, "[{stuck 4000 PrepareCommit}] <nil>", listed, err)
 		tx.Resigned(0, 1)
 		l.taken()

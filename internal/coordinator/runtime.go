@@ -267,7 +267,7 @@ func (r *Runtime) Progress(ctx context.Context, groupID string) (extension.Group
 
 // ListGroups lists the groups of all shards. It skips unloading shards, and returns ErrLoading rather than an
 // incomplete list.
-func (r *Runtime) ListGroups(ctx context.Context, states, types []string) ([]group.ListedGroup, error) {
+func (r *Runtime) ListGroups(ctx context.Context, states, types []string) ([]group.ListedGroup, extension.Coverage, error) {
 	return listAll(ctx, r.host, func(s *group.Shard, now time.Time) []group.ListedGroup {
 		return s.ListGroups(now, states, types)
 	})

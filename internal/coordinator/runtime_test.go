@@ -297,7 +297,7 @@ func TestRequestsFailWhileAShardLoads(t *testing.T) {
 			"OffsetFetch":         func() error { _, err := r.OffsetFetch(ctx, fetchOf("g"), false); return err },
 			"OffsetFetch, stable": func() error { _, err := r.OffsetFetch(ctx, fetchOf("g"), true); return err },
 			"DescribeGroups":      func() error { _, err := r.DescribeGroup(ctx, "g"); return err },
-			"ListGroups":          func() error { _, err := r.ListGroups(ctx, nil, nil); return err },
+			"ListGroups":          func() error { _, _, err := r.ListGroups(ctx, nil, nil); return err },
 			"DeleteGroups":        func() error { _, err := r.DeleteGroup(ctx, "g"); return err },
 		} {
 			if err := request(); !errors.Is(err, ErrLoading) {
@@ -306,11 +306,11 @@ func TestRequestsFailWhileAShardLoads(t *testing.T) {
 		}
 		close(p.slow)
 		waitActive(t, r)
-		if _, err := r.ListGroups(ctx, nil, nil); err != nil {
+		if _, _, err := r.ListGroups(ctx, nil, nil); err != nil {
 			t.Errorf("after the load: %v", err)
 		}
 		r.Close()
-		if _, err := r.ListGroups(ctx, nil, nil); !errors.Is(err, group.ErrCoordinatorNotAvailable) {
+		if _, _, err := r.ListGroups(ctx, nil, nil); !errors.Is(err, group.ErrCoordinatorNotAvailable) {
 			t.Errorf("after the end: %v", err)
 		}
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/coordinator/txn"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -157,7 +158,7 @@ func (t *Transactions) Describe(ctx context.Context, id string) (txn.Description
 
 // List lists the transactional ids of all shards. It skips unloading shards, and returns ErrLoading rather than an
 // incomplete list.
-func (t *Transactions) List(ctx context.Context, f txn.Filter) ([]txn.Listed, error) {
+func (t *Transactions) List(ctx context.Context, f txn.Filter) ([]txn.Listed, extension.Coverage, error) {
 	return listAll(ctx, t.host, func(s *txn.Shard, now time.Time) []txn.Listed { return s.List(now, f) })
 }
 

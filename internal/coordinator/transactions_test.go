@@ -245,7 +245,7 @@ func TestNextCoordinatorResumesPreparedTransactions(t *testing.T) {
 		if _, err := tx.Describe(t.Context(), "tx"); !errors.Is(err, ErrLoading) {
 			t.Errorf("before its log is replicated: %v", err)
 		}
-		if _, err := tx.List(t.Context(), txn.Filter{Duration: -1}); !errors.Is(err, ErrLoading) {
+		if _, _, err := tx.List(t.Context(), txn.Filter{Duration: -1}); !errors.Is(err, ErrLoading) {
 			t.Errorf("list before its log is replicated: %v", err)
 		}
 		if got := l.taken(); len(got) != 0 {

@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -108,12 +110,15 @@ func (p *purge) purgeAllBrokers(ctx context.Context) (last extension.Purged, err
 	if err != nil {
 		return last, admin.WrapError("list the brokers", err)
 	}
+	var ofTransactions, ofGroups []*extension.Coverage
 	for _, b := range cluster.Brokers {
 		if last, err = p.purgeBroker(ctx, p.client.Broker(int(b.NodeID))); err != nil {
 			return last, admin.WrapError(fmt.Sprint("purge broker ", b.NodeID), err)
 		}
+		ofTransactions = append(ofTransactions, last.TransactionCoverage)
+		ofGroups = append(ofGroups, last.GroupCoverage)
 	}
-	return last, nil
+	return last, cmp.Or(admin.CheckCoverage(kafka.TransactionTopic, ofTransactions), admin.CheckCoverage(kafka.GroupTopic, ofGroups))
 }
 
 // purgeBroker repeats the request until the broker has nothing left to remove, and returns its last response.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // GroupOffset is a group's progress on a partition that it has committed or should read. Unknown or absent values are
@@ -168,8 +169,12 @@ type ListedGroup struct {
 func List(ctx context.Context, client *kgo.Client, states []string) (listed []ListedGroup, missing, err error) {
 	req := kmsg.NewPtrListGroupsRequest()
 	req.StatesFilter = states
-	shards, missing, err := admin.RequestCoordinators(ctx, client, "list groups", kafka.GroupTopic, req,
-		func(resp kmsg.Response) int16 { return resp.(*kmsg.ListGroupsResponse).ErrorCode })
+	extension.AskForCoverage(&req.UnknownTags)
+	outcome := func(resp kmsg.Response) (int16, *kmsg.Tags) {
+		listed := resp.(*kmsg.ListGroupsResponse)
+		return listed.ErrorCode, &listed.UnknownTags
+	}
+	shards, missing, err := admin.RequestCoordinators(ctx, client, "list groups", kafka.GroupTopic, req, outcome)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -351,14 +351,18 @@ func CommittedOffsets(ctx context.Context, d *admin.Direct, only []string) (lags
 		wanted[group] = true
 	}
 	type result struct {
-		groups []GroupLag
-		failed error // Of the first group that failed
+		groups   []GroupLag
+		coverage *extension.Coverage
+		failed   error // Of the first group that failed
 	}
 	results, missing := admin.FanOut(d, func(id int32, conn *kgo.Broker) (r result, err error) {
-		listed, err := kmsg.NewPtrListGroupsRequest().RequestWith(ctx, conn)
+		list := kmsg.NewPtrListGroupsRequest()
+		extension.AskForCoverage(&list.UnknownTags)
+		listed, err := list.RequestWith(ctx, conn)
 		if err != nil {
 			return r, err
 		}
+		r.coverage = extension.CoverageOf(&listed.UnknownTags)
 		states, shares := map[string]string{}, map[string]string{}
 		for _, g := range listed.Groups {
 			switch {
@@ -403,13 +407,18 @@ func CommittedOffsets(ctx context.Context, d *admin.Direct, only []string) (lags
 	})
 	lags = []GroupLag{}
 	var failed error
+	var coverages []*extension.Coverage
 	for _, r := range results {
 		lags, failed = append(lags, r.groups...), cmp.Or(failed, r.failed)
+		coverages = append(coverages, r.coverage)
 	}
 	for tp, leader := range d.Leaders {
 		if tp.Topic == kafka.GroupTopic && leader < 0 && failed == nil {
 			failed = admin.Unavailable("some partitions of %s have no leader", kafka.GroupTopic)
 		}
+	}
+	if missing == nil && failed == nil {
+		failed = admin.CheckCoverage(kafka.GroupTopic, coverages)
 	}
 	slices.SortFunc(lags, func(a, b GroupLag) int { return cmp.Compare(a.Group, b.Group) })
 	return lags, errors.Join(missing, failed)

@@ -21,7 +21,9 @@ import (
 	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/admin/search"
 	"github.com/stelelog/stele/internal/admin/topics"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/test/harness"
@@ -462,5 +464,19 @@ func TestAPrimaryThatWasRebuiltEmptyIsNoticedAndGetsItsTopicsBack(t *testing.T) 
 		_, err = mirror.Follow(s.T.Context(), s.source.Client, linkTo(s.Trio, "west"), mirror.PromoteOptions{}, false)
 		s.Must(err)
 		s.Eventually(func() error { return s.source.ExpectValues(orders, allValues) })
+	})
+}
+
+func TestALinkDoesNotTakeItsSourcesGroupsForCompleteWhileTheirCoordinatorsMove(t *testing.T) {
+	withPair(t, func(s standby) {
+		// The link notices the move by itself if it already has a copy of a group. This group has no offsets to copy.
+		s.source.Commit("billing", orders, -1)
+		s.awaitPoint()
+		runner := s.Client.Broker(int(s.status().Links[0].Broker))
+		s.source.MoveToLaggingBroker(kafka.GroupTopic)
+		source, err := call.ProbeMirror.Send(s.T.Context(), runner, extension.MirrorProbe{Link: east, Sync: true})
+		if err != nil || !strings.Contains(source.OffsetsPending, "some groups are unknown") {
+			s.T.Errorf("got %q and the error %v, want unknown groups, which delay a promotion", source.OffsetsPending, err)
+		}
 	})
 }

@@ -45,7 +45,7 @@ func (r *Restore) planGroups(ctx context.Context) error {
 	if !r.o.Copies() || !createsTopics {
 		return nil
 	}
-	return runSteps(ctx, r.checkMayCommit, r.checkStopped, r.checkNoOpenTransactions)
+	return r.retry(ctx, func() error { return runSteps(ctx, r.checkMayCommit, r.checkStopped, r.checkNoOpenTransactions) })
 }
 
 // chooseOffsets is planGroups, given the offsets that the groups have now.

@@ -44,8 +44,12 @@ type ListedTransaction struct {
 func (a Transactions) List(
 	ctx context.Context, req *kmsg.ListTransactionsRequest,
 ) (rows []ListedTransaction, missing, err error) {
-	shards, missing, err := admin.RequestCoordinators(ctx, a.client, "list transactions", kafka.TransactionTopic, req,
-		func(resp kmsg.Response) int16 { return resp.(*kmsg.ListTransactionsResponse).ErrorCode })
+	extension.AskForCoverage(&req.UnknownTags)
+	outcome := func(resp kmsg.Response) (int16, *kmsg.Tags) {
+		listed := resp.(*kmsg.ListTransactionsResponse)
+		return listed.ErrorCode, &listed.UnknownTags
+	}
+	shards, missing, err := admin.RequestCoordinators(ctx, a.client, "list transactions", kafka.TransactionTopic, req, outcome)
 	rows = []ListedTransaction{}
 	for _, shard := range shards {
 		for _, s := range shard.Resp.(*kmsg.ListTransactionsResponse).TransactionStates {

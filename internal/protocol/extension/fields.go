@@ -113,6 +113,8 @@ var (
 		"A JSON DiskSpace.")
 	TagTransactionClient = declare(32000, "DescribeTransactions response, transaction",
 		"The client ID and the host that last used the transactional ID, in the flexible encoding.")
+	TagCoverage = declare(32140, "ListGroups and ListTransactions",
+		"Empty in a request. In the response, a Coverage in the flexible encoding: the coordinators whose state is listed.")
 	TagGroupProgress = declare(32040, "OffsetFetch, group",
 		"In a request, any value that is not empty. In the response, a JSON GroupProgress.")
 	TagGroupReading = declare(32041, "OffsetFetch, group",

@@ -45,7 +45,7 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 	add("broker identity", &versions.UnknownTags)
 
 	for _, value := range []any{
-		new(HeartbeatReport), new(ForwardOutcome), new(transactionClient), new(PingReply),
+		new(HeartbeatReport), new(ForwardOutcome), new(transactionClient), new(PingReply), new(Coverage),
 	} {
 		frozen.Populate(value)
 		// Without the tagged fields that were added later, a message must have the bytes that 0.1.0 has recorded.

@@ -154,6 +154,9 @@ type Purged struct {
 	GroupsWithMembers int `json:"groupsWithMembers"`
 	// More is set if the broker stopped to respond in time. The request should be repeated.
 	More bool `json:"more,omitempty"`
+	// TransactionCoverage and GroupCoverage are set in a response without More or an error, except by release 0.1.0.
+	TransactionCoverage *Coverage `json:"transactionCoverage,omitempty"`
+	GroupCoverage       *Coverage `json:"groupCoverage,omitempty"`
 
 	// ConfiguredGroups and Tokens count the owner's groups with settings, and its delegation tokens, in the whole
 	// cluster. The broker does not remove them: the client does, with the usual requests to the controller.

@@ -263,12 +263,13 @@ func (a *brokerAPI) describeGroups(r *network.Request, req *kmsg.DescribeGroupsR
 func (a *brokerAPI) listGroups(r *network.Request, req *kmsg.ListGroupsRequest) *kmsg.ListGroupsResponse {
 	resp := req.ResponseKind().(*kmsg.ListGroupsResponse)
 	resp.Groups = []kmsg.ListGroupsResponseGroup{}
-	listed, err := a.Groups.ListGroups(r.Context(), req.StatesFilter, req.TypesFilter)
+	listed, coverage, err := a.Groups.ListGroups(r.Context(), req.StatesFilter, req.TypesFilter)
 	r.StartClock()
 	if err != nil {
 		resp.ErrorCode = errorCode(err)
 		return resp
 	}
+	coverage.AddTo(&resp.UnknownTags, &req.UnknownTags)
 	all := permitsCluster(r, security.Describe)
 	for _, g := range listed {
 		if !all && !permitsGroup(r, security.Describe, g.Group) {

@@ -42,16 +42,17 @@ func (a *brokerAPI) purge(r *network.Request, req extension.Purge) (result exten
 
 // purgeCoordinators removes an owner's transactional ids and groups, and counts them in result.
 func (a *brokerAPI) purgeCoordinators(r *network.Request, req extension.Purge, result *extension.Purged) error {
-	ids := a.Txns.Purge(r.Context(), req)
+	ids, transactionCoverage := a.Txns.Purge(r.Context(), req)
 	result.TransactionalIDNames = namePatterns(ids.IDs)
 	result.TransactionalIDs, result.OpenTransactions, result.More = ids.Removed, ids.Open, ids.More
 	if ids.Err != nil || ids.More {
 		return ids.Err
 	}
-	owned, err := a.Groups.GroupsOf(r.Context(), req)
+	owned, groupCoverage, err := a.Groups.GroupsOf(r.Context(), req)
 	if err != nil {
 		return err
 	}
+	result.TransactionCoverage, result.GroupCoverage = &transactionCoverage, &groupCoverage
 	result.GroupsWithMembers = owned.WithMembers
 	if req.DryRun {
 		result.Groups = len(owned.Empty)

@@ -469,7 +469,7 @@ func (a *brokerAPI) listTransactions(
 		}
 	}
 	ctx := r.Context()
-	listed, err := a.Txns.List(ctx, filter)
+	listed, coverage, err := a.Txns.List(ctx, filter)
 	r.StartClock()
 	// ACLs come first: the time that a pattern takes on an id would reveal the id, letter by letter.
 	listed = slices.DeleteFunc(listed, func(one txn.Listed) bool {
@@ -482,6 +482,7 @@ func (a *brokerAPI) listTransactions(
 		resp.ErrorCode = errorCode(coordinatorError(err))
 		return resp
 	}
+	coverage.AddTo(&resp.UnknownTags, &req.UnknownTags)
 	for _, one := range listed {
 		out := kmsg.NewListTransactionsResponseTransactionState()
 		out.TransactionalID, out.ProducerID, out.TransactionState = one.ID, one.ProducerID, one.State.String()

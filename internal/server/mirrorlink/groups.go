@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -100,6 +101,10 @@ func (l *link) readGroups(ctx context.Context, s *source, topics []*sourceTopic,
 	collect(eachBroker(s, func(address string) ([]*sourceGroup, error) {
 		return reader.readListed(ctx, address, l.selection)
 	}))
+	// A group that has no copy yet would otherwise be left behind by a promotion.
+	if extension.Uncovered(reader.coverages) > 0 {
+		result.pending = cmp.Or(result.pending, "some group coordinators of the source are down or moving, so some groups are unknown")
+	}
 	// A group is also missing from the lists while its coordinator is down or moving, or if the link may no longer
 	// describe it. Its copy must be removed only if its coordinator says that it has no offsets.
 	unlisted := slices.DeleteFunc(slices.Clone(l.copiedGroups().withCopies), func(k groupKey) bool {
@@ -165,6 +170,9 @@ type groupReader struct {
 	byName map[string]*sourceTopic
 	byID   map[kafka.UUID]*sourceTopic
 	bytes  atomic.Int64 // of all groups and offsets so far
+
+	mu        sync.Mutex
+	coverages []*extension.Coverage // of the lists of groups
 }
 
 func newGroupReader(s *source, topics []*sourceTopic, stable bool) *groupReader {
@@ -186,13 +194,18 @@ func (r *groupReader) admit(text string) bool {
 
 // readListed returns the selected groups that the source's broker at address coordinates.
 func (r *groupReader) readListed(ctx context.Context, address string, selected selection) ([]*sourceGroup, error) {
-	listed, err := request[*kmsg.ListGroupsResponse](ctx, r.source, address, kmsg.NewPtrListGroupsRequest())
+	list := kmsg.NewPtrListGroupsRequest()
+	extension.AskForCoverage(&list.UnknownTags)
+	listed, err := request[*kmsg.ListGroupsResponse](ctx, r.source, address, list)
 	if err != nil {
 		return nil, err
 	}
 	if listed.ErrorCode != 0 {
 		return nil, fmt.Errorf("the source at %s does not list its groups: %s", address, codeName(listed.ErrorCode))
 	}
+	r.mu.Lock()
+	r.coverages = append(r.coverages, extension.CoverageOf(&listed.UnknownTags))
+	r.mu.Unlock()
 	var groups []*sourceGroup
 	for _, g := range listed.Groups {
 		if !selected.groups.MatchString(g.Group) {
