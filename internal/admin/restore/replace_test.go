@@ -233,7 +233,8 @@ func transferAtStep(c *virtual.Trio, step int64, crashes, knowsOldTopics bool) b
 			defer cancel()
 			select {
 			case <-begin:
-				if x.err = x.run(ctx, producer); x.err != nil {
+				x.err = x.run(ctx, producer)
+				if x.err != nil {
 					_ = producer.EndTransaction(ctx, kgo.TryAbort) // fails if the restore has fenced the producer
 				}
 			case <-ctx.Done():
