@@ -7,7 +7,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/test/harness"
 )
@@ -67,6 +70,37 @@ func TestShareGroupContinuesInAnUndeletedTopic(t *testing.T) {
 	n.expect("consume other --share-group workers --count 1", 0)
 	n.expect("topic undelete orders", 0)
 	n.expect("consume orders --share-group workers --count 1 --format %k", 0, "second")
+}
+
+func TestUndeleteKeepsTheOffsetOfATransactionThatCommitsAfterTheDeletion(t *testing.T) {
+	t.Parallel()
+	n := startTiered(t, t.TempDir())
+	n.expect("topic create orders invoices", 0)
+	n.put(n.client(), "orders", "billed=1", "next=2")
+	biller := n.client(kgo.TransactionalID("biller"))
+	n.must(biller.BeginTransaction())
+	n.put(biller, "invoices", "billed=1")
+	producerID, epoch, err := biller.ProducerID(t.Context())
+	n.must(err)
+	listed, err := kadm.NewClient(biller).ListTopics(t.Context(), "orders")
+	n.must(err)
+	request := kmsg.NewPtrTxnOffsetCommitRequest()
+	request.TransactionalID, request.ProducerID, request.ProducerEpoch = "biller", producerID, epoch
+	request.Group = "billing"
+	request.Topics = []kmsg.TxnOffsetCommitRequestTopic{{
+		Topic: "orders", TopicID: listed["orders"].ID,
+		Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 1, LeaderEpoch: -1}},
+	}}
+	response, err := request.RequestWith(t.Context(), biller)
+	n.must(err)
+	n.must(kerr.ErrorForCode(response.Topics[0].Partitions[0].ErrorCode))
+
+	n.expect("topic delete --yes orders", 0)
+	n.must(biller.EndTransaction(t.Context(), kgo.TryCommit))
+	// The offset of the deleted topic was all that the group had.
+	n.await("group describe billing", 1)
+	n.expect("topic undelete orders", 0)
+	n.expect("consume orders --group billing --from earliest --count 1 --format %k", 0, "next")
 }
 
 func TestDeleteWarnsOfATopicThatIsTooLargeToKeep(t *testing.T) {

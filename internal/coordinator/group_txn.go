@@ -63,7 +63,10 @@ func (r *Runtime) CompleteTransaction(ctx context.Context, partition int32, m re
 		return err
 	}
 	written := make(chan error, 1)
-	err = one.enqueue(ctx, func(r *runner[*group.Shard, group.Record]) { r.mark(m, v2, written) })
+	err = one.enqueue(ctx, func(r *runner[*group.Shard, group.Record]) {
+		r.mark(m, v2, written)
+		r.applyEffects(r.shard.TransactionEnded())
+	})
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,10 @@ import (
 
 // The offsets of a deleted topic get tombstones, as in Kafka. While the topic can be undeleted, a copy of each stays in a
 // record of another type, which no request sees and Apache Kafka skips.
+//
+// A tombstone also drops an offset that is pending in a transaction. That transaction can still commit its results in other
+// topics, and after an undelete the application would produce those results a second time. So the tombstone is postponed
+// until the transaction has ended, and OffsetFetch hides the offset meanwhile.
 
 // A KeptOffsetRecord sets, or with a nil Value removes, the copy of a committed offset of a deleted topic.
 type KeptOffsetRecord struct {
@@ -98,42 +102,104 @@ func (s *Shard) TopicsDeleted(topics []DeletedTopic) Effects {
 	return fx
 }
 
-// removeOffsetsOf removes the offsets of deleted topics, and returns their keys.
+// TransactionEnded removes the offsets of deleted topics whose tombstones have waited for a transaction. Call it after each
+// marker, except during a load.
+func (s *Shard) TransactionEnded() Effects {
+	fx := Effects{Splittable: true}
+	s.removeOffsetsOf(nil, &fx)
+	return fx
+}
+
+// removeOffsetsOf removes the offsets of deleted topics, and those whose removal was postponed. It returns the keys for which
+// fx has tombstones.
 func (s *Shard) removeOffsetsOf(topics []DeletedTopic, fx *Effects) (removed map[offsetKey]bool) {
-	deleted := make(map[string][][16]byte, len(topics))
-	for _, t := range topics {
-		// The image is the latest, in which the topic may have been undeleted already.
-		if _, exists := s.image.TopicByID(t.TopicID); !exists {
-			deleted[t.Topic] = append(deleted[t.Topic], t.TopicID)
-		}
-	}
-	if len(deleted) == 0 {
+	s.markForRemoval(topics)
+	if len(s.soft.toRemove) == 0 {
 		return nil
 	}
 	removed = map[offsetKey]bool{}
-	for _, group := range s.GroupsWithOffsets() {
-		for _, tp := range s.partitionsOf(group) {
-			ids, ok := deleted[tp.Topic]
-			if !ok {
-				continue
-			}
-			id := ids[0] // for an offset that was stored without one
-			entry, stored := s.replicated.offset(group, tp)
-			if stored && entry.TopicID != [16]byte{} {
-				id = entry.TopicID
-			}
-			if !slices.Contains(ids, id) {
-				continue
-			}
-			if stored && s.image.Restorable(id) {
-				// The copy comes before the tombstone, because only a prefix of the records may be committed.
-				fx.Append(keptKey(group, id, tp.Partition).record(entry.OffsetCommitValue))
-			}
-			s.removeOffset(fx, group, tp, events.TopicDeleted, "")
-			removed[offsetKey{group, tp}] = true
+	for _, key := range slices.SortedFunc(maps.Keys(s.soft.toRemove), offsetKey.compare) {
+		entry, stored := s.replicated.offset(key.group, key.TopicPartition)
+		id, ofDeletedTopic := s.deletedTopicOf(key, entry.OffsetCommitValue)
+		if stored && ofDeletedTopic && s.image.Restorable(id) {
+			// The copy comes before the tombstone, because only a prefix of the records may be committed.
+			s.keepOffset(keptKey(key.group, id, key.Partition), entry.OffsetCommitValue, fx)
+		}
+		isPending := s.replicated.isOpen(key.group, key.TopicPartition)
+		mayBeUndeleted := slices.ContainsFunc(s.soft.toRemove[key], s.image.Restorable)
+		// A pending offset that is not hidden belongs to a new topic of the same name, and must survive too.
+		transactionMatters := isPending && (mayBeUndeleted || s.isUnstable(key))
+		if transactionMatters {
+			continue
+		}
+		delete(s.soft.toRemove, key)
+		if ofDeletedTopic && (stored || isPending) {
+			s.removeOffset(fx, key.group, key.TopicPartition, events.TopicDeleted, "")
+			removed[key] = true
 		}
 	}
 	return removed
+}
+
+// markForRemoval adds the stored and the pending offsets that have the names of deleted topics to softState.toRemove.
+func (s *Shard) markForRemoval(topics []DeletedTopic) {
+	if len(topics) == 0 {
+		return
+	}
+	deleted := make(map[string][]kafka.UUID, len(topics))
+	for _, t := range topics {
+		deleted[t.Topic] = append(deleted[t.Topic], t.TopicID)
+	}
+	for _, group := range s.GroupsWithOffsets() {
+		for _, tp := range s.partitionsOf(group) {
+			if ids, isDeleted := deleted[tp.Topic]; isDeleted {
+				key := offsetKey{group, tp}
+				s.soft.toRemove[key] = append(s.soft.toRemove[key], ids...)
+			}
+		}
+	}
+}
+
+// deletedTopicOf returns the id of the deleted topic to which an offset in softState.toRemove belongs. A nil value, or one
+// without a topic id, belongs to the topic that was deleted first.
+func (s *Shard) deletedTopicOf(key offsetKey, value *OffsetCommitValue) (id kafka.UUID, isDeleted bool) {
+	ids := s.soft.toRemove[key]
+	if len(ids) == 0 {
+		return id, false
+	}
+	id = ids[0]
+	if value != nil && value.TopicID != kafka.ZeroUUID {
+		id = value.TopicID
+	}
+	// The image is the latest, in which the topic may have been undeleted already.
+	_, exists := s.image.TopicByID(id)
+	return id, !exists && slices.Contains(ids, id)
+}
+
+// isHidden reports whether a stored or pending offset belongs to a deleted topic, and only waits for its tombstone.
+func (s *Shard) isHidden(key offsetKey, value *OffsetCommitValue) bool {
+	_, isDeleted := s.deletedTopicOf(key, value)
+	return isDeleted
+}
+
+// isUnstable reports whether an open transaction has an offset for the partition that is not hidden.
+func (s *Shard) isUnstable(key offsetKey) bool {
+	if _, waitsForRemoval := s.soft.toRemove[key]; !waitsForRemoval {
+		return s.replicated.isOpen(key.group, key.TopicPartition)
+	}
+	for _, offsets := range s.replicated.pending {
+		if pending, exists := offsets.Get(key); exists && !s.isHidden(key, pending.OffsetCommitValue) {
+			return true
+		}
+	}
+	return false
+}
+
+// keepOffset writes the copy of an offset, unless the copy is up to date.
+func (s *Shard) keepOffset(key keptOffsetKey, value *OffsetCommitValue, fx *Effects) {
+	if kept, exists := s.replicated.kept.Get(key); !exists || *kept != *value {
+		fx.Append(key.record(value))
+	}
 }
 
 // settleKeptOffsets removes the copies whose topics are no longer restorable, and commits again those of undeleted topics.

@@ -1,6 +1,7 @@
 package group
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -41,6 +42,11 @@ func (r deletionRig) create(id kafka.UUID) { r.change(&metadata.TopicRecord{Name
 
 func (r deletionRig) delete(id kafka.UUID) {
 	r.change(metadata.Deletion{}.Record(id), DeletedTopic{"t", id})
+}
+
+func (r deletionRig) purge(id kafka.UUID) {
+	deleted, _ := r.image.DeletedTopics().Get(id)
+	r.change(deleted.PurgeRecord())
 }
 
 func (r deletionRig) commit(id kafka.UUID, offset int64) {
@@ -89,8 +95,7 @@ func TestPurgeFreesTheMemoryOfKeptOffsets(t *testing.T) {
 	if len(r.s.held.groups) != 1 {
 		t.Fatal("want the kept offset to be charged to its group")
 	}
-	deleted, _ := r.image.DeletedTopics().Get(firstID)
-	r.change(deleted.PurgeRecord())
+	r.purge(firstID)
 	if len(r.s.held.groups) != 0 {
 		t.Errorf("memory is still charged to %v, want none", r.s.held.groups)
 	}
@@ -104,4 +109,137 @@ func TestUndeleteDoesNotBringBackADeletedGroup(t *testing.T) {
 	r.delete(secondID)
 	r.create(firstID)
 	r.expectOffset("after the undelete", -1)
+}
+
+// producerOfTheTest has the transactions of a deletionRig.
+const producerOfTheTest = 4
+
+func (r deletionRig) commitInTransaction(id kafka.UUID, offset int64) {
+	partitions := []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: offset}}
+	r.apply(r.s.TxnOffsetCommit(r.now, r.handle("commit"), RequestContext{}, &kmsg.TxnOffsetCommitRequest{
+		Group: "g", Generation: -1, ProducerID: producerOfTheTest,
+		Topics: []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", TopicID: id, Partitions: partitions}},
+	}))
+}
+
+func (r deletionRig) appendMarker(commit bool) {
+	r.append(rigRecord{producerID: producerOfTheTest, end: true, commit: commit})
+	r.release()
+}
+
+func (r deletionRig) endTransaction(commit bool) {
+	r.appendMarker(commit)
+	r.apply(r.s.TransactionEnded())
+}
+
+// failOver loads the log as a new coordinator does, which then finds the offsets of the deleted topic.
+func (r deletionRig) failOver() {
+	r.load()
+	r.apply(r.s.TopicsDeleted([]DeletedTopic{{"t", firstID}}))
+}
+
+func (r deletionRig) fetchStable(req FetchRequest) []FetchedTopic {
+	req.Group = "g"
+	return r.s.FetchStable(r.handle("fetch"), req).Replies[0].Response.(*FetchReply).Topics
+}
+
+func (r deletionRig) stableOffset() FetchedPartition {
+	return r.fetchStable(FetchRequest{Topics: []FetchTopic{{Topic: "t", Partitions: []int32{0}}}})[0].Partitions[0]
+}
+
+// newRigWithPendingOffset is like newDeletionRig, but offset 9 was pending in a transaction at the deletion.
+func newRigWithPendingOffset(t *testing.T) deletionRig {
+	r := newDeletionRig(t)
+	r.create(firstID)
+	r.commitInTransaction(firstID, 9)
+	r.delete(firstID)
+	return r
+}
+
+func TestTheOffsetAfterAnUndeleteFollowsTheTransactionThatWasOpenAtTheDeletion(t *testing.T) {
+	undelete := func(r deletionRig) { r.create(firstID) }
+	sequences := map[string]func(r deletionRig, commit bool){
+		"it ends before the undelete": func(r deletionRig, commit bool) {
+			r.endTransaction(commit)
+			undelete(r)
+		},
+		"it ends after the undelete": func(r deletionRig, commit bool) {
+			undelete(r)
+			if err := r.stableOffset().Err; !errors.Is(err, ErrUnstableOffsetCommit) {
+				r.t.Errorf("got the error %v, want a consumer to wait for the transaction", err)
+			}
+			r.endTransaction(commit)
+		},
+		"the coordinator moves before it ends": func(r deletionRig, commit bool) {
+			r.failOver()
+			r.endTransaction(commit)
+			undelete(r)
+		},
+		"the coordinator moves right after the marker": func(r deletionRig, commit bool) {
+			r.appendMarker(commit)
+			r.failOver()
+			undelete(r)
+		},
+		"a new topic has the name when it ends": func(r deletionRig, commit bool) {
+			r.create(secondID)
+			r.endTransaction(commit)
+			r.commit(secondID, 3)
+			r.delete(secondID)
+			undelete(r)
+		},
+		"a new topic comes and goes before it ends": func(r deletionRig, commit bool) {
+			r.create(secondID)
+			r.delete(secondID)
+			r.endTransaction(commit)
+			undelete(r)
+		},
+	}
+	for name, sequence := range sequences {
+		t.Run(name, func(t *testing.T) {
+			committed := newRigWithPendingOffset(t)
+			sequence(committed, true)
+			committed.expectOffset("after a commit", 9)
+			aborted := newRigWithPendingOffset(t)
+			sequence(aborted, false)
+			aborted.expectOffset("after an abort", 7)
+		})
+	}
+}
+
+func TestAnOffsetThatWaitsForATransactionLooksDeleted(t *testing.T) {
+	r := newRigWithPendingOffset(t)
+	if all := r.fetchStable(FetchRequest{All: true}); len(all) > 0 {
+		t.Errorf("got the offsets %v, want none as in Kafka", all)
+	}
+	r.create(secondID)
+	if got := r.stableOffset(); got.Offset != -1 || got.Err != nil {
+		t.Errorf("in a new topic of the same name: got %+v, want no offset and no error", got)
+	}
+	r.commit(secondID, 3)
+	r.endTransaction(true)
+	r.expectOffset("in the new topic, after the old topic's transaction", 3)
+}
+
+func TestAnOffsetThatWaitsForATransactionGoesWithItsEndOrWithAPurge(t *testing.T) {
+	ends := map[string]func(deletionRig){
+		"the commit": func(r deletionRig) { r.endTransaction(true) },
+		"the purge":  func(r deletionRig) { r.purge(firstID) },
+	}
+	for name, end := range ends {
+		r := newRigWithPendingOffset(t)
+		end(r)
+		if r.s.replicated.hasOffsets("g") || len(r.s.soft.toRemove) > 0 {
+			t.Errorf("after %s: the group still has an offset, want its tombstone", name)
+		}
+	}
+}
+
+func TestANewCoordinatorKeepsTheFirstPendingOffsetOfATopicThatWasCreatedAgain(t *testing.T) {
+	r := newDeletionRig(t)
+	r.purge(firstID)
+	r.create(secondID)
+	r.commitInTransaction(secondID, 3)
+	r.failOver()
+	r.endTransaction(true)
+	r.expectOffset("after the commit", 3)
 }

@@ -9,6 +9,7 @@
 //   - Load: Replay or ReplayEndTxn for each record, Committed with the high watermark, then Loaded.
 //   - Each request returns Effects. Their records are appended and replayed at once, so the next request sees them.
 //     AfterCommit replies wait for the high watermark.
+//   - When a transaction marker has been appended: ReplayEndTxn, then TransactionEnded.
 //   - When the high watermark advances: Committed, then Finish with nil for each completed write.
 //   - When an append fails: Revert to the batch's base offset, send Failed(err) for each AfterCommit reply, and call
 //     Finish with the error.

@@ -246,7 +246,7 @@ func (s *Shard) FetchStable(to ReplyTo, req FetchRequest) Effects {
 		}
 	}
 	fx.ReplyAfterCommit(to, s.fetch(req, newestKeys, s.replicated.offset, func(tp kafka.TopicPartition) bool {
-		return s.replicated.isOpen(req.Group, tp)
+		return s.isUnstable(offsetKey{req.Group, tp})
 	}))
 	return fx
 }
@@ -254,11 +254,19 @@ func (s *Shard) FetchStable(to ReplyTo, req FetchRequest) Effects {
 func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(kafka.TopicPartition)),
 	offset func(string, kafka.TopicPartition) (offsetEntry, bool),
 	unstable func(kafka.TopicPartition) bool) *FetchReply {
+	visibleOffset := func(tp kafka.TopicPartition) (offsetEntry, bool) {
+		entry, exists := offset(req.Group, tp)
+		return entry, exists && !s.isHidden(offsetKey{req.Group, tp}, entry.OffsetCommitValue)
+	}
 	topics := req.Topics
 	if req.All {
 		var all []kafka.TopicPartition
 		if t := s.replicated.offsets[req.Group]; t != nil {
-			keys(t, func(tp kafka.TopicPartition) { all = append(all, tp) })
+			keys(t, func(tp kafka.TopicPartition) {
+				if _, isVisible := visibleOffset(tp); isVisible {
+					all = append(all, tp)
+				}
+			})
 		}
 		topics = byTopic(all)
 	}
@@ -268,7 +276,7 @@ func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(kafka.Topic
 		for k, partition := range t.Partitions {
 			tp := kafka.TopicPartition{Topic: t.Topic, Partition: partition}
 			p := FetchedPartition{Partition: partition, Offset: -1, LeaderEpoch: -1}
-			entry, ok := offset(req.Group, tp)
+			entry, ok := visibleOffset(tp)
 			if !ok {
 				entry, ok = s.undeletedOffset(req.Group, tp)
 			}

@@ -1,6 +1,8 @@
 package group
 
 import (
+	"cmp"
+	"strings"
 	"unique"
 
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -17,6 +19,10 @@ type offsetEntry struct {
 type offsetKey struct {
 	group string
 	kafka.TopicPartition
+}
+
+func (k offsetKey) compare(other offsetKey) int {
+	return cmp.Or(strings.Compare(k.group, other.group), k.TopicPartition.Compare(other.TopicPartition))
 }
 
 type (

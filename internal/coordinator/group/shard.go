@@ -157,12 +157,15 @@ type softState struct {
 	writes    map[WriteID]finish
 	lastWrite WriteID
 	loadedAt  time.Time
+	// toRemove has the offsets whose topics have been deleted, with the ids of those topics. An offset stays here between
+	// events only while a transaction is open for it; see deleted_topics.go.
+	toRemove map[offsetKey][]kafka.UUID
 }
 
 func newSoftState() softState {
 	return softState{
 		groups: map[string]*classicGroup{}, consumers: map[string]*softConsumer{}, shares: map[string]*softShare{},
-		streams: map[string]*softStreams{}, writes: map[WriteID]finish{},
+		streams: map[string]*softStreams{}, writes: map[WriteID]finish{}, toRemove: map[offsetKey][]kafka.UUID{},
 	}
 }
 
