@@ -72,6 +72,9 @@ var edits = []edit{
 	atStart("runtime/rand.go", "func rand() uint64", "if debug.asyncpreemptoff != 0 { return replayRand() }"),
 	atStart("runtime/synctest.go", "func synctestRun(f func())", "replayState = 0"),
 	{"runtime/select.go", "cheaprandn(", "randn("},
+	// Real time decides when the runtime starts a thread. A number drawn for the thread would shift all later numbers,
+	// including the hash seeds that packages draw during their initialization.
+	{"runtime/rand.go", "mp.cheaprand = rand()", "mp.cheaprand = seed[0]"},
 	// Simultaneous timers. A select starts its timers in the order of their addresses, so draw at creation instead.
 	{"runtime/time.go", "t.rand = cheaprand()", ""},
 	atStart("runtime/time.go", "func (t *timer) init(f func(arg any, seq uintptr, delay int64), arg any)",
