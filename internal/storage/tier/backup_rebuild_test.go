@@ -58,6 +58,42 @@ func TestRepairOfACompactedLogDoesNotTakeAnInterruptedUploadForADamagedEnd(t *te
 	})
 }
 
+// A leader deletes the objects of an upload that has failed, but the request that has failed may still take effect later.
+func TestLeaderCompletesARebuiltBackupThatHasOnlyTheLastObjectOfAFailedUpload(t *testing.T) {
+	runWithHistory(t, func(t *testing.T, a *archive) {
+		c := compact(a.Cluster)
+		c.put("first", true)
+		tiertest.Settle(2 * backupInterval)
+		c.ExpectRemote(0, 1)
+		committed := c.SegmentObjects()
+		c.StoreDown()
+		for i := range 10 {
+			c.put(fmt.Sprint("later", i), true)
+		}
+		c.SetFault(nil)
+		tiertest.Settle(2 * backupInterval)
+		c.ExpectRemote(0, 11)
+
+		c.Elect(-1)
+		uploaded := c.SegmentObjects()[len(committed):]
+		if len(uploaded) < 2 {
+			t.Fatalf("the upload has the objects %v, want several", uploaded)
+		}
+		c.Must(c.Bucket.Store.Delete(t.Context(), uploaded[:len(uploaded)-1]))
+		c.RemoveObject("manifest")
+		c.Elect(1)
+		tiertest.Settle(10 * backupInterval)
+		if keys := c.backedUpKeys(); len(keys) != 11 {
+			t.Errorf("the backup has the keys %v, want all 11", keys)
+		}
+		result, err := c.Bucket.Repair(t.Context(), tiertest.Partition, tier.RepairOptions{DryRun: true, Progress: func(int64) {}})
+		c.Must(err)
+		if len(result.GivenUpInHistory) > 0 {
+			t.Errorf("the history has the damaged objects %v, want nothing left for an operator", result.GivenUpInHistory)
+		}
+	})
+}
+
 func TestRepairOfACompactedLogLeavesOutARewriteThatStoppedBeyondTheOldEnd(t *testing.T) {
 	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
 		c := compact(cluster)

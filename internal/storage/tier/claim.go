@@ -84,9 +84,26 @@ func (w *worker) rebuildManifest(cause error) (*Manifest, error) {
 		// manifest.
 		return nil, fmt.Errorf("%w (%s)", ErrNotFound, cause.Error())
 	}
-	w.record(events.RemoteLogRepaired, offsetRange{m.LogStart, m.End()},
-		"the manifest is rebuilt from the segment objects: "+cause.Error())
+	repaired := "the manifest is rebuilt from the segment objects: " + cause.Error()
+	if missing := m.missingOffsets(); m.Compacted && len(missing) > 0 {
+		// The leader replaces this whole copy, which then stays in the history. Its check would ask an operator to put back
+		// an object that may never have existed, because the last object of a failed upload can arrive without the others.
+		m.abandon(missing)
+		repaired += fmt.Sprintf("; no object has offsets %d to %d, so the backup is uploaded again",
+			missing[0].From, missing[0].To-1)
+	}
+	w.record(events.RemoteLogRepaired, offsetRange{m.LogStart, m.End()}, repaired)
 	return m, nil
+}
+
+// missingOffsets returns a Damage without a cause for each missingEntry outside the pages.
+func (m *Manifest) missingOffsets() (missing []Damage) {
+	for _, e := range m.Entries {
+		if e.isPlaceholder() && !e.Lost() {
+			missing = append(missing, Damage{From: e.Start, To: e.End, Object: e.Object})
+		}
+	}
+	return missing
 }
 
 // rebuiltManifests are two manifests of the same objects. lost starts where the lost manifest started, and current at the

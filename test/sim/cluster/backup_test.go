@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -112,6 +113,13 @@ func (w *world) deletedBelow(p *partitionState) (offset int64) {
 func (r *remoteTier) checkCompactedCopy(p *partitionState, entries []tier.Entry) error {
 	l := r.log(p)
 	if slices.Equal(entries, l.entries) {
+		return nil
+	}
+	if slices.ContainsFunc(entries, isMissing) {
+		// See uploadArrivedLate. A restore of this copy fails, so it has no values to check, and must not be continued.
+		if !l.manifest.Outdated {
+			return errors.New("it has missing offsets, and is not marked to be uploaded again")
+		}
 		return nil
 	}
 	if len(l.entries) > 0 && len(entries) > 0 && entries[0].Object != l.entries[0].Object {

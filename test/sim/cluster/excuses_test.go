@@ -70,6 +70,7 @@ const (
 	emptiedInDamage   oracle.Excuse = "compacted log emptied: it was truncated inside damaged batches"
 	directoryMissing  oracle.Excuse = "damage reported: the partition directory was missing"
 	topicDeletedFirst oracle.Excuse = "wrong manifest: the topic was deleted during the write"
+	uploadArrivedLate oracle.Excuse = "offsets missing: a rebuilt manifest has the end of a failed upload"
 	pointExpiredFirst oracle.Excuse = "point not checked: it had expired before it was written"
 	manifestDamaged   oracle.Excuse = "point not checked: the manifest is damaged"
 	transactionHangs  oracle.Excuse = "backup not compared: a transaction hangs"
@@ -138,7 +139,7 @@ func excuseRows() (rows []excuseRow) {
 	add(func(s scenario) bool { return s.shareGroups }, archivedByDeletion)
 	add(func(s scenario) bool { return s.balancing }, balancerWaits)
 	add(func(s scenario) bool { return s.tiering }, deletionRepeated)
-	add(hasStore, topicDeletedFirst)
+	add(hasStore, topicDeletedFirst, uploadArrivedLate)
 	add(func(s scenario) bool { return s.shortHistory }, pointExpiredFirst)
 
 	add(func(s scenario) bool { return s.lossless }, sequenceRejected, electedWithoutLoss, bitFlipped, disksReplaced)

@@ -413,6 +413,10 @@ func (r *remoteTier) committed(p *partitionState) error {
 		switch {
 		case rebuilt && e.End <= l.expiredBelow:
 			// Only the lost manifest had told a new leader that retention has deleted this object.
+		case rebuilt && isMissing(e) && e.Start >= old.End():
+			// An upload of several objects has failed, and only its last object has arrived, late. The store looks the same
+			// as after the loss of a committed object, so the rebuilt manifest must say that the earlier offsets are missing.
+			r.w.coverage.excuse(uploadArrivedLate)
 		case e.Lost() && !slices.Contains(l.lost, e):
 			r.w.coverage.hit("tier: lost ranges")
 			l.lost = append(l.lost, e)
@@ -431,6 +435,9 @@ func (r *remoteTier) committed(p *partitionState) error {
 	}
 	return nil
 }
+
+// isMissing reports whether an entry stands for offsets that no object has, and that nobody has given up.
+func isMissing(e tier.Entry) bool { return !e.Lost() && e.TrailerSize == 0 }
 
 // giveUp checks that the remote log may lose the uploaded records in [from, to).
 func (r *remoteTier) giveUp(p *partitionState, from, to int64) error {
