@@ -5,7 +5,7 @@ MINUTES ?= 3
 
 # Installed linters are used if present; otherwise the pinned versions are built.
 installed      = $(shell command -v $(1) 2>/dev/null)
-GOLANGCI_LINT ?= $(or $(call installed,golangci-lint),$(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.12.2)
+GOLANGCI_LINT ?= $(or $(call installed,golangci-lint),$(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0)
 ACTIONLINT    ?= $(or $(call installed,actionlint),$(GO) run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12)
 
 IMAGE         ?= localhost/stele:dev
@@ -196,8 +196,7 @@ RACE_SEEDS ?= 1
 
 race: ## the in-process tests under the race detector; needs a C compiler
 	@CGO_ENABLED=1 $(call compile,-race,$(RACE_PACKAGES))
-	CGO_ENABLED=1 SEEDS=$(RACE_SEEDS) $(TEST) -race -timeout 30m -exec '$(CURDIR)/test/race-exec.sh' -parallel 4 \
-		$(RACE_PACKAGES)
+	CGO_ENABLED=1 SEEDS=$(RACE_SEEDS) $(TEST) -race -timeout 30m -parallel 4 $(RACE_PACKAGES)
 
 lint: ## golangci-lint (with gofmt, vet and staticcheck) and actionlint
 	$(GOLANGCI_LINT) run ./...
@@ -250,7 +249,7 @@ migration: ## Kafka to Stele and back, a move by mirroring, and an upgrade from 
 upgrade: ## only the rolling upgrade from the previous release, or from STELE_PREVIOUS_COMMIT or STELE_PREVIOUS_BINARY
 	$(TEST) -tags interop,invariants -v -run '^TestRollingUpgrade$$' ./test/compat/interop/migration
 
-registry: ## the schema registry against Karapace and Apache Avro; clones Karapace from GitHub, and needs Python 3.12 to 3.14 and Maven
+registry: ## the schema registry against Karapace and Apache Avro; clones Karapace from GitHub, and needs Python 3.14 and Maven
 	$(TEST) -tags interop,invariants -v ./test/compat/interop/registry
 
 browser: ## the web console in headless Chromium; SCREENSHOTS=dir saves its pages

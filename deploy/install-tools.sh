@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs the tools of `make packaging` on Debian, as root. Those that Debian lacks come from conda-forge, which needs
-# micromamba. With --path it only prints their directory.
+# micromamba. With --path it only prints their directory. The JDK, Maven, Node.js and Python that CONTRIBUTING.md lists
+# must be installed already.
 set -euo pipefail
 
 prefix=${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/stele-deploy
@@ -9,10 +10,7 @@ if [ "${1:-}" = --path ]; then
 	exit
 fi
 packages=(buildah runc rpm systemd iproute2 nftables podman netavark aardvark-dns iptables bash-static busybox-static
-	maven python3-venv containerd crun containernetworking-plugins openssl procps openssh-client openssh-server sudo)
-# Some builds of Node.js include npm and conflict with its package.
-command -v npm >/dev/null || packages+=(npm)
-command -v javac >/dev/null || packages+=(default-jdk-headless)
+	containerd crun containernetworking-plugins openssl procps openssh-client openssh-server sudo)
 if ! dpkg -s "${packages[@]}" >/dev/null 2>&1; then
 	apt-get update -qq
 	DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends \

@@ -109,7 +109,7 @@ func TestUsageErrors(t *testing.T) {
 		{[]string{"consume", ""}, "consume: a name is empty"},
 		{
 			[]string{"topic", "create", "x", "-p", "few"},
-			`invalid argument "few" for "-p, --partitions" flag: invalid syntax (see`,
+			`invalid argument "few" for "-p, --partitions" flag: must be an integer (see`,
 		},
 		{[]string{"consume", "x", "--count", "-1"}, "0 for no limit"},
 		{[]string{"consume", "x", "--format", "100%"}, "write %% for a percent sign"},

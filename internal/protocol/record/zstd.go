@@ -252,14 +252,16 @@ type zstdWriter struct {
 	level zstd.EncoderLevel
 }
 
-// zstdWriters has a pool for each of the library's levels.
+// zstdWriters has a pool for each of the library's levels that is used.
 var zstdWriters [zstd.SpeedBestCompression + 1]sync.Pool
 
 func acquireZstdWriter(level int) *zstdWriter {
 	if level == DefaultLevel {
 		level = defaultZstdLevel
 	}
-	l := zstd.EncoderLevelFromZstd(level)
+	// For levels of 18 and more, the library has an encoder that is up to 40 times slower and takes 30 MB. One topic with
+	// such a level would take the CPU from all other clients.
+	l := min(zstd.EncoderLevelFromZstd(level), zstd.SpeedBestCompression)
 	if w, ok := zstdWriters[l].Get().(*zstdWriter); ok {
 		return w
 	}

@@ -80,9 +80,9 @@ type Conn struct {
 
 	writing chan struct{} // a lock that serializes writes; acquired before mu
 	renewAt time.Time     // when the SASL session must be renewed, or zero; guarded by writing
+	nextID  int32         // the correlation ID of the next request; guarded by writing
 	mu      sync.Mutex    // guards the fields below; not held during reads or writes
-	nextID  int32
-	waiting []*call // in-flight requests, in send order
+	waiting []*call       // in-flight requests, in send order
 	err     error
 
 	held heldMemory // guarded by opts.Memory
@@ -305,14 +305,23 @@ func (c *Conn) write(ctx context.Context, call *call, req kmsg.Request) error {
 	if c.opts.ClientID != "" {
 		client = &c.opts.ClientID
 	}
+	call.id = c.nextID
+	c.nextID++
+	buf := wire.NewBuffer(0)
+	defer buf.Release()
+	var err error
+	buf.B = wire.AppendFrame(buf.B, func(frame []byte) []byte {
+		frame = wire.AppendRequestHeader(frame, call.key, req.GetVersion(), call.id, client, call.flex)
+		frame, err = wire.AppendRequestBody(frame, req)
+		return frame
+	})
+	// A request that cannot be encoded must not enter the queue, where it would take the next request's response.
+	if err != nil {
+		return err
+	}
 	if err := c.enqueue(call); err != nil {
 		return err
 	}
-	buf := wire.NewBuffer(0)
-	buf.B = wire.AppendFrame(buf.B, func(b []byte) []byte {
-		return req.AppendTo(wire.AppendRequestHeader(b, call.key, req.GetVersion(), call.id, client, call.flex))
-	})
-	defer buf.Release()
 	// A partial write corrupts the stream, so a write timeout closes the connection.
 	deadline, _ := ctx.Deadline()
 	if err := c.conn.SetWriteDeadline(deadline); err != nil {
@@ -324,15 +333,13 @@ func (c *Conn) write(ctx context.Context, call *call, req kmsg.Request) error {
 	return nil
 }
 
-// enqueue assigns a correlation ID and adds call to the in-flight queue.
+// enqueue adds call to the in-flight queue.
 func (c *Conn) enqueue(call *call) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err != nil {
 		return c.err
 	}
-	call.id = c.nextID
-	c.nextID++
 	c.waiting = append(c.waiting, call)
 	return nil
 }

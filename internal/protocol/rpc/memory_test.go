@@ -13,7 +13,7 @@ import (
 
 // dialListing connects to a peer that responds to ListGroups with groups.
 func dialListing(t *testing.T, memory *ResponseMemory, groups []kmsg.ListGroupsResponseGroup) *Conn {
-	const version = 3
+	const version = 4
 	body := (&kmsg.ListGroupsResponse{Version: version, Groups: groups}).AppendTo(nil)
 	dial := peer(t, func(h wire.RequestHeader, _ []byte) []byte {
 		if h.Key == wire.KeyApiVersions {
@@ -49,7 +49,7 @@ func TestACraftedResponseIsRejectedBeforeItIsDecoded(t *testing.T) {
 
 func TestConnectionsShareTheirResponseMemoryUntilTheyAreClosed(t *testing.T) {
 	memory := NewResponseMemory(3 << 20)
-	large := []kmsg.ListGroupsResponseGroup{{Group: string(make([]byte, 1<<20))}}
+	large := slices.Repeat([]kmsg.ListGroupsResponseGroup{{Group: string(make([]byte, 16<<10))}}, 64) // 1 MB
 	expect := func(when string, conn *Conn, want error) {
 		t.Helper()
 		if _, err := conn.Request(t.Context(), kmsg.NewPtrListGroupsRequest()); !errors.Is(err, want) {
@@ -62,4 +62,15 @@ func TestConnectionsShareTheirResponseMemoryUntilTheyAreClosed(t *testing.T) {
 	expect("beside that connection", dialListing(t, memory, large), ErrResponseTooLarge)
 	first.Close()
 	expect("after it is closed", dialListing(t, memory, large), nil)
+}
+
+func TestARequestWithTooLongAStringFailsAndLeavesTheConnectionUsable(t *testing.T) {
+	conn := dialListing(t, NewResponseMemory(1<<20), nil)
+	tooLong := &kmsg.ListGroupsRequest{StatesFilter: []string{string(make([]byte, 1<<15))}}
+	if _, err := conn.Request(t.Context(), tooLong); !errors.Is(err, wire.ErrMalformed) {
+		t.Errorf("got %v, want ErrMalformed", err)
+	}
+	if _, err := conn.Request(t.Context(), kmsg.NewPtrListGroupsRequest()); err != nil {
+		t.Errorf("the next request got %v, want its response", err)
+	}
 }

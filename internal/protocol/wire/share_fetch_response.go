@@ -59,7 +59,7 @@ func (f *ShareFetchResponse) Append(correlationID int32) (Segments, error) {
 	}
 	dst := AppendResponseHeader(append(w.buf.B, 0, 0, 0, 0), KeyShareFetch, correlationID, true)
 	dst = kbin.AppendInt32(dst, f.ThrottleMillis)
-	dst = kbin.AppendCompactNullableString(kbin.AppendInt16(dst, f.ErrorCode), f.ErrorMessage)
+	dst = kbin.AppendCompactNullableString(kbin.AppendInt16(dst, f.ErrorCode), truncatedMessage(f.ErrorMessage))
 	dst = w.arrayLen(kbin.AppendInt32(dst, f.AcquisitionLockTimeoutMillis), len(f.Topics))
 	ranges := f.Ranges
 	for i := range f.Topics {
@@ -86,8 +86,9 @@ func (f *ShareFetchResponse) Append(correlationID int32) (Segments, error) {
 
 func (w *fetchWriter) sharePartition(dst []byte, p *kmsg.ShareFetchResponseTopicPartition, records FileRange) []byte {
 	dst = kbin.AppendInt32(dst, p.Partition)
-	dst = kbin.AppendCompactNullableString(kbin.AppendInt16(dst, p.ErrorCode), p.ErrorMessage)
-	dst = kbin.AppendCompactNullableString(kbin.AppendInt16(dst, p.AcknowledgeErrorCode), p.AcknowledgeErrorMessage)
+	dst = kbin.AppendCompactNullableString(kbin.AppendInt16(dst, p.ErrorCode), truncatedMessage(p.ErrorMessage))
+	dst = kbin.AppendCompactNullableString(kbin.AppendInt16(dst, p.AcknowledgeErrorCode),
+		truncatedMessage(p.AcknowledgeErrorMessage))
 	dst = w.noTags(kbin.AppendInt32(kbin.AppendInt32(dst, p.CurrentLeader.LeaderID), p.CurrentLeader.LeaderEpoch))
 	dst = w.arrayLen(w.fileRange(dst, records), len(p.AcquiredRecords))
 	for i := range p.AcquiredRecords {

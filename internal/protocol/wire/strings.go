@@ -68,14 +68,35 @@ func (r *fieldReader) text(raw []byte, names *Names) string {
 
 // AppendResponseBody appends an encoded response. It first truncates the error messages in resp that are longer than
 // kafka.MaxStringBytes. A message that quotes a string of the request can be, and nobody could decode the response.
-func AppendResponseBody(dst []byte, resp kmsg.Response) []byte {
-	start := len(dst)
-	dst = resp.AppendTo(dst)
-	isLarge := len(dst)-start > kafka.MaxStringBytes
-	if isLarge && truncateMessages(reflect.Indirect(reflect.ValueOf(resp))) {
-		return resp.AppendTo(dst[:start])
+// If any other string is that long, it returns dst unchanged and ErrMalformed. dst must hold at least the header.
+func AppendResponseBody(dst []byte, resp kmsg.Response) ([]byte, error) {
+	encoded := resp.AppendTo(dst) // nil if a string is too long
+	if encoded == nil && truncateMessages(reflect.Indirect(reflect.ValueOf(resp))) {
+		encoded = resp.AppendTo(dst)
 	}
-	return dst
+	if encoded == nil {
+		return dst, stringTooLong("a string of the " + kmsg.NameForKey(resp.Key()) + " response")
+	}
+	return encoded, nil
+}
+
+// AppendRequestBody appends an encoded request. If a string is longer than kafka.MaxStringBytes, it returns dst
+// unchanged and ErrMalformed. dst must hold at least the header.
+func AppendRequestBody(dst []byte, req kmsg.Request) ([]byte, error) {
+	encoded := req.AppendTo(dst) // nil if a string is too long
+	if encoded == nil {
+		return dst, stringTooLong("a string of the " + kmsg.NameForKey(req.Key()) + " request")
+	}
+	return encoded, nil
+}
+
+// truncatedMessage returns an error message that fits into kafka.MaxStringBytes. It returns nil for nil.
+func truncatedMessage(message *string) *string {
+	if message == nil || len(*message) <= kafka.MaxStringBytes {
+		return message
+	}
+	// The cut may split a character.
+	return new(strings.ToValidUTF8((*message)[:kafka.MaxStringBytes], ""))
 }
 
 // truncateMessages truncates the error messages in a struct, and reports whether any was too long.
@@ -87,15 +108,14 @@ func truncateMessages(v reflect.Value) (truncated bool) {
 				truncated = truncateMessages(field.Index(j)) || truncated
 			}
 		} else if message := field.Interface().(*string); message != nil && len(*message) > kafka.MaxStringBytes {
-			// The cut may split a character.
-			field.Set(reflect.ValueOf(new(strings.ToValidUTF8((*message)[:kafka.MaxStringBytes], ""))))
+			field.Set(reflect.ValueOf(truncatedMessage(message)))
 			truncated = true
 		}
 	}
 	return truncated
 }
 
-// messageFieldsByType caches messageFields, so that a large response without messages, such as Metadata, costs nothing.
+// messageFieldsByType caches messageFields, which would otherwise inspect the type of each element of an array.
 var messageFieldsByType sync.Map
 
 // messageFields returns the indexes of the fields of a struct that are an error message, or an array that has some.

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"errors"
 	"reflect"
 	"strings"
 	"testing"
@@ -19,12 +20,33 @@ func TestALongErrorMessageIsTruncatedSoThatTheResponseCanBeDecoded(t *testing.T)
 			{ErrorMessage: new(strings.Repeat("é", kafka.MaxStringBytes))}, {ResourceName: "next"},
 		}
 		got := &kmsg.IncrementalAlterConfigsResponse{Version: version}
-		if err := got.ReadFrom(AppendResponseBody([]byte("head"), resp)[len("head"):]); err != nil {
+		encoded, err := AppendResponseBody([]byte("head"), resp)
+		if err != nil {
+			t.Fatalf("version %d: %v", version, err)
+		}
+		if err := got.ReadFrom(encoded[len("head"):]); err != nil {
 			t.Fatalf("version %d: %v", version, err)
 		}
 		message := *got.Resources[0].ErrorMessage
 		if len(message) != kafka.MaxStringBytes-1 || !utf8.ValidString(message) || got.Resources[1].ResourceName != "next" {
 			t.Errorf("version %d: the message has %d bytes, want as many whole characters as fit", version, len(message))
+		}
+	}
+}
+
+func TestAnyOtherLongStringIsAnErrorAndAppendsNothing(t *testing.T) {
+	t.Parallel()
+	long := strings.Repeat("x", kafka.MaxStringBytes+1)
+	for version := range int16(5) {
+		got, err := AppendRequestBody([]byte("head"), &kmsg.HeartbeatRequest{Version: version, Group: long})
+		if string(got) != "head" || !errors.Is(err, ErrMalformed) {
+			t.Errorf("request version %d: got %d bytes and %v, want only the header and ErrMalformed", version, len(got), err)
+		}
+		got, err = AppendResponseBody([]byte("head"), &kmsg.FindCoordinatorResponse{
+			Version: version, Host: long, Coordinators: []kmsg.FindCoordinatorResponseCoordinator{{Host: long}},
+		})
+		if string(got) != "head" || !errors.Is(err, ErrMalformed) {
+			t.Errorf("response version %d: got %d bytes and %v, want only the header and ErrMalformed", version, len(got), err)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"crypto"
+	"crypto/sha1"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
@@ -155,17 +156,33 @@ func recoverInvalid(err *error) {
 	}
 }
 
+// jksDigestSalt is the text that the JKS format hashes between the password and the entries.
+const jksDigestSalt = "Mighty Aphrodite"
+
+// loadJKS adds the entries of a JKS file to ks. An empty password skips the check of the file's integrity.
+func loadJKS(ks keystore.KeyStore, data []byte, password string) error {
+	file := bytes.NewReader(data)
+	err := ks.Load(file, []byte(password))
+	switch {
+	case err == nil:
+		return nil
+	case !strings.Contains(err.Error(), "invalid digest"):
+		return fmt.Errorf("the JKS file is damaged: %w", err)
+	case password != "":
+		return pkcs12.ErrIncorrectPassword
+	}
+	// Java reads certificates without the password, and many trust stores are configured that way. The library returns
+	// no entry unless the digest matches, so give it a copy that has the digest of the empty password.
+	entries := data[:len(data)-file.Len()-sha1.Size]
+	digest := sha1.Sum(slices.Concat([]byte(jksDigestSalt), entries))
+	return ks.Load(bytes.NewReader(slices.Concat(entries, digest[:])), nil)
+}
+
 func parseJKS(data []byte, password, keyPassword string, withKeys bool) (s store, err error) {
 	defer recoverInvalid(&err)
 	ks := keystore.New(keystore.WithOrderedAliases())
-	// As in Java, certificates can be read without the password, which only protects the integrity of the file.
-	if err := ks.Load(bytes.NewReader(data), []byte(password)); err != nil {
-		if !strings.Contains(err.Error(), "invalid digest") {
-			return store{}, fmt.Errorf("the JKS file is damaged: %w", err)
-		}
-		if password != "" {
-			return store{}, pkcs12.ErrIncorrectPassword
-		}
+	if err := loadJKS(ks, data, password); err != nil {
+		return store{}, err
 	}
 	for _, alias := range ks.Aliases() {
 		chain, _ := ks.GetPrivateKeyEntryCertificateChain(alias) // fails for the other kind of entry

@@ -167,7 +167,11 @@ func codeAndMessage(err error) (int16, *string) {
 // forwardRest forwards a part of the request r to the controller, and returns the controller's response.
 func (a *brokerAPI) forwardRest(r *network.Request, rest kmsg.Request) (kmsg.Response, error) {
 	frame := wire.AppendRequestHeader(nil, r.Key, r.Version, r.CorrelationID, &r.ClientID, rest.IsFlexible())
-	response, err := a.forwardFrame(r, rest.AppendTo(frame))
+	frame, err := wire.AppendRequestBody(frame, rest)
+	if err != nil {
+		return nil, err
+	}
+	response, err := a.forwardFrame(r, frame)
 	if err != nil {
 		return nil, err
 	}

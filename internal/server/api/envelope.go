@@ -75,7 +75,7 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 	extension.TagForwarding.SetStruct(tags, &outcome)
 	response.SetVersion(inner.Version)
 	data := wire.AppendResponseHeader(nil, inner.Key, inner.CorrelationID, response.IsFlexible())
-	return wire.AppendResponseBody(data, response), nil
+	return wire.AppendResponseBody(data, response)
 }
 
 // decodePrincipal reads DefaultPrincipalData, version 0.

@@ -161,8 +161,12 @@ func (t *topicCreation) forward(
 	ctx context.Context, req *kmsg.CreateTopicsRequest, client lifecycle.Forwarded, clientID string,
 ) (*kmsg.CreateTopicsResponse, error) {
 	req.Version = 6 // from this version, the mutation quota rejects topics; nothing here would wait for a throttle
-	frame := kmsg.NewRequestFormatter(kmsg.FormatterClientID(clientID)).AppendRequest(nil, req, 0)
-	client.Request = frame[wire.FrameSizeBytes:]
+	header := wire.AppendRequestHeader(nil, req.Key(), req.Version, 0, &clientID, req.IsFlexible())
+	request, err := wire.AppendRequestBody(header, req)
+	if err != nil {
+		return nil, err
+	}
+	client.Request = request
 	response, err := t.broker.Forward(ctx, client)
 	if err != nil {
 		return nil, err

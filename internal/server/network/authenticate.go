@@ -311,7 +311,11 @@ func (c *conn) readSASLRequest(limit int) (*Request, []byte, error) {
 
 func (c *conn) reply(r *Request, msg kmsg.Response) error {
 	c.pending.renew()
-	return c.writeBytes(appendResponse(nil, r, msg))
+	frame, err := appendResponse(nil, r, msg)
+	if err != nil {
+		return err
+	}
+	return c.writeBytes(frame)
 }
 
 // reject sends the last response of a failed authentication, and returns cause. The delay slows password guessing.

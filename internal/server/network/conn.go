@@ -250,7 +250,11 @@ func (c *conn) respondInline(r *Request) bool {
 		return false
 	}
 	if r.resp.msg != nil {
-		c.out = appendResponse(c.out, r, r.resp.msg)
+		out, err := appendResponse(c.out, r, r.resp.msg)
+		if err != nil {
+			return false // the responder gets the same error, and closes the connection
+		}
+		c.out = out
 	}
 	c.record(r)
 	if r.resp.release != nil {

@@ -148,6 +148,27 @@ func okMetadata(r *Request) Response { return Reply(r.Msg.ResponseKind()) }
 
 func okProduce(r *Request) Response { return Reply(r.Produce.ResponseKind()) }
 
+func TestAResponseThatCannotBeEncodedClosesOnlyItsConnection(t *testing.T) {
+	t.Parallel()
+	tooLong := string(make([]byte, 1<<15))
+	_, addr := start(t, Options{Handlers: []Handler{
+		produceHandler(func(*Request) Response {
+			return Reply(&kmsg.ProduceResponse{Topics: []kmsg.ProduceResponseTopic{{Topic: tooLong}}})
+		}),
+		metadataHandler(func(*Request) Response {
+			return Reply(&kmsg.MetadataResponse{Brokers: []kmsg.MetadataResponseBroker{{Host: tooLong}}})
+		}),
+	}})
+	other := dialRaw(t, addr)
+	for _, req := range []kmsg.Request{produceRequest(1), metadataRequest()} {
+		c := dialRaw(t, addr)
+		c.send(frame(req, 1))
+		c.wantClosed()
+	}
+	other.send(frame(kmsg.NewPtrApiVersionsRequest(), 2))
+	other.wantResponse(2)
+}
+
 // Consecutive Produce requests overlap and get responses in order. A request of another API starts only after them.
 func TestProduceOverlapsAndOthersWait(t *testing.T) {
 	t.Parallel()

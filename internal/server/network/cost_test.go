@@ -7,6 +7,7 @@ import (
 	"net"
 	"reflect"
 	"runtime"
+	"slices"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -153,10 +154,11 @@ func TestATelemetryPushOfTheDefaultLimitIsAdmitted(t *testing.T) {
 func TestUnreadResponsesAreBounded(t *testing.T) {
 	t.Parallel()
 	const size = 16 << 20 // larger than the socket buffers
-	topic := string(make([]byte, size))
+	const nameSize = 16 << 10
+	topics := slices.Repeat([]kmsg.MetadataResponseTopic{{Topic: new(string(make([]byte, nameSize)))}}, size/nameSize)
 	s, addr := start(t, Options{Requests: RequestLimits{RequestMemory: 64 << 20}, Handlers: []Handler{metadataHandler(func(r *Request) Response {
 		resp := r.Msg.ResponseKind().(*kmsg.MetadataResponse)
-		resp.Topics = []kmsg.MetadataResponseTopic{{Topic: &topic}}
+		resp.Topics = topics
 		return Reply(resp)
 	})}})
 	var deaf []*rawClient
@@ -165,9 +167,7 @@ func TestUnreadResponsesAreBounded(t *testing.T) {
 		if err := c.Conn.(*net.TCPConn).SetReadBuffer(4096); err != nil {
 			t.Fatal(err)
 		}
-		req := metadataRequest()
-		req.Version = 12 // a length of 16 MB fits a compact string
-		c.send(frame(req, 1))
+		c.send(frame(metadataRequest(), 1))
 		deaf = append(deaf, c)
 	}
 	waitFor(t, "the memory for answers to be taken", func() bool { return s.traffic.clients.sending.Used() >= size })

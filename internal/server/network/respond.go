@@ -47,7 +47,11 @@ func (c *conn) writeMessage(r *Request) error {
 	c.collectBefore(size, r.sending)
 	buf := wire.NewBuffer(int(size))
 	defer buf.Release()
-	buf.B = appendResponse(buf.B, r, r.resp.msg)
+	frame, err := appendResponse(buf.B, r, r.resp.msg)
+	if err != nil {
+		return err
+	}
+	buf.B = frame
 	r.resp.msg = nil
 	r.ReleaseRequest()
 	r.sending.Shrink(int64(cap(buf.B)))
@@ -75,15 +79,23 @@ func (c *conn) writeSegments(r *Request) error {
 	return nil
 }
 
-// appendResponse appends an encoded response frame to b.
-func appendResponse(b []byte, r *Request, msg kmsg.Response) []byte {
+// appendResponse appends an encoded response frame to b. After an error, b is unchanged and the connection must be
+// closed, because the client would wait for this response forever.
+func appendResponse(b []byte, r *Request, msg kmsg.Response) ([]byte, error) {
 	if r.Key != wire.KeyApiVersions {
 		msg.SetVersion(r.Version)
 	}
 	r.setThrottle(msg)
-	return wire.AppendFrame(b, func(b []byte) []byte {
-		return wire.AppendResponseBody(wire.AppendResponseHeader(b, r.Key, r.CorrelationID, msg.IsFlexible()), msg)
+	var err error
+	framed := wire.AppendFrame(b, func(frame []byte) []byte {
+		frame = wire.AppendResponseHeader(frame, r.Key, r.CorrelationID, msg.IsFlexible())
+		frame, err = wire.AppendResponseBody(frame, msg)
+		return frame
 	})
+	if err != nil {
+		return b, err
+	}
+	return framed, nil
 }
 
 // extendWriteDeadline moves the write deadline to about WriteTimeout from now.

@@ -349,7 +349,10 @@ func (l *Log) followerMayAppend(records []byte, maxEpoch int32, origin AppendOri
 	l.batches = l.batches[:0]
 	expected, at := l.leo, 0
 	latest := l.epochs.latest()
-	for b := range record.Batches(records) {
+	for b, err := range record.Batches(records) {
+		if err != nil {
+			return err
+		}
 		info := describeBatch(b, at)
 		if info.epoch > maxEpoch {
 			// The follower has not checked its log for divergence against that epoch's leader yet.

@@ -15,7 +15,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // A change is a partition assignment or revocation seen by a rebalance callback.
@@ -260,9 +259,6 @@ func (g *mixedGroup) static() {
 	for _, client := range mixedClients {
 		had := g.present[client].owned()
 		g.leave(client)
-		if client == "franz-go" {
-			g.leaveForFranz()
-		}
 		g.must(eventually(g.ctx, func() error { // the last heartbeat may still be in flight
 			if !slices.ContainsFunc(g.describe().Members, func(m kadm.ConsumerGroupMember) bool {
 				return m.MemberEpoch == -2
@@ -279,25 +275,6 @@ func (g *mixedGroup) static() {
 	}
 	g.feed(g.name, 6)
 	g.finish(12)
-}
-
-// leaveForFranz sends the temporary leave for franz-go's static member. franz-go omits the instance ID, which both
-// Kafka and Stele reject.
-func (g *mixedGroup) leaveForFranz() {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(g.addr))
-	g.must(err)
-	defer cl.Close()
-	members := g.describe().Members
-	m := members[slices.IndexFunc(members, func(m kadm.ConsumerGroupMember) bool {
-		return *m.InstanceID == "franz-go"
-	})]
-	if m.MemberEpoch == -2 {
-		g.t.Error("franz-go has left by itself: leaveForFranz can go")
-	}
-	_, err = cl.Request(g.ctx, &kmsg.ConsumerGroupHeartbeatRequest{
-		Group: g.name, MemberID: m.MemberID, InstanceID: m.InstanceID, MemberEpoch: -2,
-	})
-	g.must(err)
 }
 
 // rolling: the members are restarted one by one with the consumer protocol, and then with the classic one again.

@@ -86,7 +86,7 @@ func TestApplicationsGoOnWhereSteleDiffersFromKafka(t *testing.T) {
 		})
 		s.run("kafkajs", 0, func(s *stage) {
 			modules := must(nodeModules())
-			s.runScenarios(broker, modules+"/node_modules/node-here/bin/node", "node/differences.mjs", modules, s.bootstrap)
+			s.runScenarios(broker, "node", "node/differences.mjs", modules, s.bootstrap)
 		})
 		s.run("coordinator-returns", 0, func(s *stage) { s.commitAfterTheCoordinatorsReturn(broker) })
 		s.run("java", 0, func(s *stage) { s.runJavaScenarios(broker, "Differences", s.bootstrap, s.t.TempDir()) })

@@ -25,7 +25,7 @@ func TestAnotherModuleEmbedsACluster(t *testing.T) {
 	}
 	guide := harness.CodeBlocks(t, "../../../docs/how-to/embed.md", "Add it to your module")[0].Text
 	cmd := exec.Command("sh", "-ec", "go mod init example.com/embedding\n"+
-		"go mod edit -require github.com/IBM/sarama@v1.61.1\n"+
+		"go mod edit -require github.com/IBM/sarama@v1.63.0\n"+
 		strings.ReplaceAll(guide, "../stele", repository)+"\ngo test -vet=off -timeout 5m")
 	cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOWORK=off")
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -24,7 +24,7 @@ func TestExampleFixturesStartATemporaryNode(t *testing.T) {
 		"junit":  {"mvn -B test", "Tests run: 1, Failures: 0, Errors: 0, Skipped: 0"},
 		"node": {
 			`ln -s "$("$INTEROP/node/resolve.sh")/node_modules" .
-			node_modules/node-here/bin/node --test --test-reporter=tap orders.test.mjs`, "# pass 1",
+			node --test --test-reporter=tap orders.test.mjs`, "# pass 1",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

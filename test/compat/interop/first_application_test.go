@@ -84,7 +84,7 @@ func (d tutorialDir) command(t *testing.T, script string) *exec.Cmd {
 	binary := harness.MustBinary(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
-	cmd := exec.CommandContext(ctx, "sh", "-ec", `PATH="$PWD/node_modules/node-here/bin:$PATH"; `+script)
+	cmd := exec.CommandContext(ctx, "sh", "-ec", script)
 	cmd.Dir = string(d)
 	cmd.Env = append(os.Environ(), "INTEROP="+here, "STELE="+binary)
 	return cmd

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of `make interop` on Debian; run it as root. System packages: kcat, confluent-kafka
-# for Python, a JDK, Maven, npm, librdkafka's build tools, MIT Kerberos, OpenSSL, testssl.sh, Prometheus, Alertmanager,
-# PostgreSQL and an SMTP server. Per user:
-# Apache Kafka, an S3 server, emulators of Azure Blob Storage and Google Cloud Storage, an OpenID Connect server, and the
-# PyPI and npm clients.
+# for Python, librdkafka's build tools, MIT Kerberos, OpenSSL, testssl.sh, Prometheus, Alertmanager, PostgreSQL and an
+# SMTP server. Per user: Apache Kafka, an S3 server, emulators of Azure Blob Storage and Google Cloud Storage, an OpenID
+# Connect server, and the PyPI and npm clients.
+#
+# JDK 25, Maven 3.10, Node.js 26 and Python 3.14 must be installed already, because Debian 12 has only older versions.
 set -euo pipefail
 
 # CI starts this script early, and each suite runs it again. Two runs of apt-get at once would fail. With --close, a
@@ -12,13 +13,24 @@ if [ "${1:-}" != --locked ]; then
 	exec flock --close "$(dirname "${BASH_SOURCE[0]}")" "${BASH_SOURCE[0]}" --locked
 fi
 
+# require NAME MINIMUM COMMAND... stops unless the first number that the command prints is at least the minimum.
+require() {
+	local name=$1 minimum=$2 found
+	shift 2
+	found=$("$@" 2>/dev/null | grep -oE '[0-9]+(\.[0-9]+)*' | sed -n 1p) || true
+	if ! printf '%s\n' "$minimum" "$found" | sort --version-sort --check=quiet; then
+		echo "install.sh: the clients need $name $minimum, and '$*' reports ${found:-no version}; install it, and add it to PATH" >&2
+		exit 1
+	fi
+}
+require JDK 25 javac --version
+require Maven 3.10 mvn --batch-mode --version
+require Node.js 26 node --version
+require Python 3.14 python3.14 --version
+
 want=()
 command -v kcat >/dev/null 2>&1 || want+=(kcat)
 /usr/bin/python3 -c 'import confluent_kafka' >/dev/null 2>&1 || want+=(python3 python3-confluent-kafka)
-/usr/bin/python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || want+=(python3-venv)
-command -v javac >/dev/null 2>&1 || want+=(openjdk-17-jdk-headless)
-command -v mvn >/dev/null 2>&1 || want+=(maven)
-command -v npm >/dev/null 2>&1 || want+=(nodejs npm)
 command -v g++ >/dev/null 2>&1 || want+=(g++)
 command -v make >/dev/null 2>&1 || want+=(make)
 command -v python3 >/dev/null 2>&1 || want+=(python3)
@@ -44,12 +56,6 @@ if [ ${#want[@]} -gt 0 ]; then
 	export DEBIAN_FRONTEND=noninteractive
 	apt-get update -qq
 	apt-get install -y -qq --no-install-recommends "${want[@]}" >/dev/null
-fi
-
-version=$(javac -version 2>&1 | sed 's/[^0-9]*\([0-9]*\).*/\1/')
-if [ "$version" -lt 17 ]; then
-	echo "install.sh: javac is version $version; Apache Kafka 4 needs 17 or newer" >&2
-	exit 1
 fi
 
 # Resolve Apache Kafka and the clients of other registries now, so that no test waits for them.

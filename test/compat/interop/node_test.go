@@ -5,7 +5,6 @@ package interop
 import (
 	"fmt"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 )
@@ -40,9 +39,6 @@ func init() {
 		"admin-incremental-configs": {"its admin has no configs", errCannot.Error()},
 		"admin-delete-group-offset": {"its admin has no OffsetDelete", errCannot.Error()},
 	}
-	limits["platformatic"] = map[string]limit{
-		"write-timestamps": {"it encodes times that are over 25 days apart in a batch wrongly", "timestamp"},
-	}
 	for _, c := range []string{"kafka-console", "kcat", "stele"} {
 		limits[c]["write-timestamps"] = limits[c]["write-timestamp"]
 	}
@@ -69,7 +65,7 @@ func newJavaScript(addr, label, file string, protocols ...string) (*driver, erro
 	for _, p := range protocols {
 		d.protocols[p] = true
 	}
-	return d, d.start(filepath.Join(modules, "node_modules/node-here/bin/node"), "node/driver.mjs", modules, file)
+	return d, d.start("node", "node/driver.mjs", modules, file)
 }
 
 // seenBy adapts expected records to a client's API. kafkajs and confluent-javascript group headers by name, and the

@@ -66,7 +66,7 @@ func TestEachBrokenExpectationIsToldToItsReceiver(t *testing.T) {
 		t.Fatalf("installing NestJS: %v", err)
 	}
 	modules := filepath.Join(strings.TrimSpace(string(installed)), "node_modules")
-	nest := fmt.Sprintf("NODE_PATH=%s %[1]s/node-here/bin/node %s node1:9092 production/clients/nest", modules,
+	nest := fmt.Sprintf("NODE_PATH=%s node %s node1:9092 production/clients/nest", modules,
 		inTests(t, "applications/node/nest.cjs"))
 
 	run(t, production.Options{}, func(c *production.Cluster) {

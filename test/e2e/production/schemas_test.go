@@ -31,7 +31,7 @@ func evolvingClients(t *testing.T) map[string]string {
 		"python":    python + " " + inTests(t, "compat/interop/registry/clients/evolving.py") + " production/clients/python",
 		"confluent": clients + "/evolving production/clients/confluent confluent",
 		"franz":     clients + "/evolving production/clients/franz franz",
-		"node": fmt.Sprintf("NODE_PATH=%s/node_modules:%s/node_modules %[2]s/node_modules/node-here/bin/node %s production/clients/node",
+		"node": fmt.Sprintf("NODE_PATH=%s/node_modules:%s/node_modules node %s production/clients/node",
 			clients, node, inTests(t, "compat/interop/registry/clients/evolving.cjs")),
 	}
 }

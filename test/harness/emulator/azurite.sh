@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints the path of the emulator of Azure Blob Storage, installing it first if necessary. It is cached outside the
-# tree. Azurite needs a newer node than Debian has, which comes from the registry too.
+# tree.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -16,7 +16,7 @@ if [ ! -x "$dir/azurite-blob" ]; then
 		cd "$dir"
 		cp "$here"/azurite/{package.json,package-lock.json,.npmrc} .
 		npm ci --ignore-scripts --no-audit --no-fund --loglevel error >&2
-		printf '#!/usr/bin/env bash\nexec %q %q "$@"\n' "$dir"/node_modules/node-linux-*/bin/node \
+		printf '#!/usr/bin/env bash\nexec %q %q "$@"\n' "$(command -v node)" \
 			"$dir/node_modules/azurite/dist/src/blob/main.js" >new
 		chmod +x new
 		mv new azurite-blob

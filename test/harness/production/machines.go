@@ -35,6 +35,12 @@ func (c *Cluster) createWorld(binary string) {
 	files, err := fs.Sub(scripts, "scripts")
 	c.must(err)
 	c.must(os.CopyFS(bin, files))
+	// The applications need the runtimes that built them. The system's directories may have older versions, or none.
+	for _, name := range []string{"java", "node"} {
+		if program, err := exec.LookPath(name); err == nil {
+			c.must(os.Symlink(program, filepath.Join(bin, name)))
+		}
+	}
 	c.must(os.Mkdir(c.home, 0o700))
 	c.writeHosts("")
 	c.Setenv("WORLD", c.world)

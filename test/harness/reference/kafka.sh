@@ -42,11 +42,11 @@ need() {
 # It is renamed into place, so a partial download is never used.
 lib() {
 	local key dir tmp
-	need java "install a JDK, 17 or newer (Debian: apt-get install openjdk-17-jdk-headless)"
+	need java "install JDK 25"
 	key=$(sha256sum "$pom" | cut -c1-16)
 	dir=$cache/$key
 	if [ ! -d "$dir/lib" ]; then
-		need mvn "install Maven (Debian: apt-get install maven)"
+		need mvn "install Maven 3.10"
 		mkdir -p "$cache"
 		(
 			flock 9

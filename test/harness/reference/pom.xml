@@ -10,7 +10,7 @@
   <properties>
     <kafka.version>4.4.0</kafka.version>
     <!-- what binds Kafka's slf4j 1.7 to log4j2; Kafka leaves the choice to the distribution -->
-    <log4j.version>2.25.5</log4j.version>
+    <log4j.version>2.26.1</log4j.version>
   </properties>
   <dependencies>
     <dependency>
@@ -41,7 +41,7 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.6.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>

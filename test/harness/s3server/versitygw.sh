@@ -3,7 +3,7 @@
 # dependencies stay out of go.mod.
 set -euo pipefail
 
-version=v1.8.0
+version=v1.12.0
 dir=${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/stele-interop/versitygw-$version
 
 if [ ! -x "$dir/versitygw" ]; then

@@ -27,7 +27,7 @@ import (
 
 // editedGo is the minor version of Go that the edits are for. To move to another one, change it, adapt the edits, and
 // check with REPLAYS=n that traces still repeat.
-const editedGo = "go1.26"
+const editedGo = "go1.27"
 
 // generator is added to the runtime. It replaces the per-thread generators in a process that has turned off
 // asynchronous preemption, as the simulator's workers do. They have one P, so the state needs no lock.
@@ -37,7 +37,7 @@ var replayState uint64
 //go:nosplit
 func replayRand() uint64 {
 	replayState += 0x9e3779b97f4a7c15
-	hi, lo := math.Mul64(replayState, replayState^0xd1342543de82ef95)
+	hi, lo := bits.Mul64(replayState, replayState^0xd1342543de82ef95)
 	return hi ^ lo
 }
 
@@ -46,8 +46,13 @@ func replayRand() uint64 {
 // hasher is added to the runtime's maps. Addresses vary between runs, so they must not decide the order of iteration.
 // Lookups in these maps become linear, which is acceptable at the simulator's size.
 const hasher = `
+func keyHasAddress(typ *abi.MapType) bool {
+	kind := typ.Key.Kind()
+	return kind == abi.Pointer || kind == abi.Chan || kind == abi.Interface
+}
+
 func replayHasher(typ *abi.MapType) func(unsafe.Pointer, uintptr) uintptr {
-	if kind := typ.Key.Kind(); kind == abi.Pointer || kind == abi.Chan || kind == abi.Interface {
+	if keyHasAddress(typ) {
 		return func(_ unsafe.Pointer, seed uintptr) uintptr { return seed }
 	}
 	return typ.Hasher
@@ -74,7 +79,8 @@ var edits = []edit{
 	{"runtime/select.go", "cheaprandn(", "randn("},
 	// Real time decides when the runtime starts a thread. A number drawn for the thread would shift all later numbers,
 	// including the hash seeds that packages draw during their initialization.
-	{"runtime/rand.go", "mp.cheaprand = rand()", "mp.cheaprand = seed[0]"},
+	{"runtime/rand.go", "mp.cheaprand = uint32(rand())", "mp.cheaprand = uint32(seed[0])"},
+	{"runtime/rand.go", "mp.cheaprand64 = rand()", "mp.cheaprand64 = seed[1]"},
 	// Simultaneous timers. A select starts its timers in the order of their addresses, so draw at creation instead.
 	{"runtime/time.go", "t.rand = cheaprand()", ""},
 	atStart("runtime/time.go", "func (t *timer) init(f func(arg any, seq uintptr, delay int64), arg any)",
@@ -86,7 +92,9 @@ var edits = []edit{
 	{maps + "map.go", "typ.Hasher(", "replayHasher(typ)("},
 	{maps + "table.go", "typ.Hasher(", "replayHasher(typ)("},
 	{maps + "runtime.go", "typ.Hasher(", "replayHasher(typ)("},
-	{maps + "runtime_fast64.go", "typ.Hasher(", "replayHasher(typ)("},
+	// The functions for keys of eight bytes compute the hash themselves, and must agree with replayHasher.
+	{maps + "runtime_fast64.go", "if memHashAESImplemented",
+		"if keyHasAddress(typ) { hash = m.seed } else if memHashAESImplemented"},
 	{maps + "table.go", "maxTableCapacity = 1024", "maxTableCapacity = 1 << 15"}, // equal hashes cannot be split
 	// The load of so large a table overflows 16 bits unless the division comes first.
 	{maps + "table.go", "t.capacity > math.MaxUint16/maxAvgGroupLoad", "t.capacity > math.MaxUint16/2+1"},

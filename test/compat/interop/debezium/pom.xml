@@ -8,9 +8,9 @@
   <version>1</version>
   <packaging>pom</packaging>
   <properties>
-    <kafka.version>4.3.1</kafka.version>
-    <debezium.version>3.4.0.Final</debezium.version>
-    <log4j.version>2.25.5</log4j.version>
+    <kafka.version>4.3.2</kafka.version>
+    <debezium.version>3.6.0.Final</debezium.version>
+    <log4j.version>2.26.1</log4j.version>
   </properties>
   <dependencies>
     <dependency>
@@ -55,7 +55,7 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.6.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>

@@ -7,7 +7,7 @@ set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cache=${STELE_INTEROP_CACHE:-${HOME:-/root}/.cache/stele-interop}
-dir=$cache/python-$( (/usr/bin/python3 --version && cat "$here/requirements.txt") | sha256sum | cut -c1-16)
+dir=$cache/python-$( (python3.14 --version && cat "$here/requirements.txt") | sha256sum | cut -c1-16)
 
 if [ ! -d "$dir" ]; then
 	mkdir -p "$cache"
@@ -17,7 +17,7 @@ if [ ! -d "$dir" ]; then
 		echo "venv.sh: installing Python clients into $dir (once)" >&2
 		tmp=$(mktemp -d "$cache/python.XXXXXX")
 		trap 'rm -rf "$tmp"' EXIT
-		/usr/bin/python3 -m venv "$tmp/env" >&2
+		python3.14 -m venv "$tmp/env" >&2
 		"$tmp/env/bin/python" -m pip install --quiet --disable-pip-version-check --only-binary :all: --no-deps \
 			-r "$here/requirements.txt" >&2
 		mv -T "$tmp/env" "$dir"

@@ -3,12 +3,12 @@
 # not on PyPI, so the sources come from its git repository. It needs Python 3.12 to 3.14 and a C compiler.
 #
 # KARAPACE_REPOSITORY  a mirror or local clone to use instead
-# KARAPACE_PYTHON      the interpreter (default python3)
+# KARAPACE_PYTHON      the interpreter (default python3.14)
 # STELE_INTEROP_CACHE  where it goes (default ~/.cache/stele-interop)
 set -euo pipefail
 
 version=6.2.0 commit=6dcc96fff88d03ff97e19ae1a1851c735a75ad73
-python=${KARAPACE_PYTHON:-python3}
+python=${KARAPACE_PYTHON:-python3.14}
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cache=${STELE_INTEROP_CACHE:-${HOME:-/root}/.cache/stele-interop}
 dir=$cache/karapace-$version-$(sha256sum "$here/requirements.txt" | cut -c1-16)
