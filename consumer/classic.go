@@ -141,7 +141,7 @@ func cloneOwned(byTopic map[string][]int32) map[string][]int32 {
 func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]int32, error) {
 	req := kmsg.NewPtrSyncGroupRequest()
 	req.Group, req.Generation, req.MemberID, req.InstanceID = g.c.options.GroupID, p.generation, g.id, g.instance
-	req.ProtocolType, req.Protocol = kmsg.StringPtr("consumer"), joined.Protocol
+	req.ProtocolType, req.Protocol = new("consumer"), joined.Protocol
 	name := Assignor("")
 	if joined.Protocol != nil {
 		name = Assignor(*joined.Protocol)

@@ -175,7 +175,7 @@ func (c *Consumer) sendCommitOnce(
 		}
 		p := kmsg.NewOffsetCommitRequestTopicPartition()
 		p.Partition, p.Offset, p.LeaderEpoch, p.Metadata =
-			tp.Partition, e.Offset, toWire(e.Epoch), kmsg.StringPtr(e.metadata)
+			tp.Partition, e.Offset, toWire(e.Epoch), new(e.metadata)
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	resp, err := req.RequestWith(ctx, c.client)
@@ -222,7 +222,7 @@ func (c *Consumer) fetchCommitted(
 	g.Group, g.MemberEpoch = c.options.GroupID, -1
 	c.mu.Lock()
 	if m := c.member; m != nil && c.options.Protocol == ConsumerProtocol {
-		g.MemberID, g.MemberEpoch = kmsg.StringPtr(m.id), m.generation
+		g.MemberID, g.MemberEpoch = new(m.id), m.generation
 	}
 	c.mu.Unlock()
 	topics := map[topicKey]int{}

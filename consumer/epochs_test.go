@@ -503,7 +503,7 @@ func TestStaleMetadataIsIgnored(t *testing.T) {
 			resp.Brokers = append(resp.Brokers, b)
 		}
 		topic := kmsg.NewMetadataResponseTopic()
-		topic.Topic, topic.TopicID = kmsg.StringPtr("t"), [16]byte{id}
+		topic.Topic, topic.TopicID = new("t"), [16]byte{id}
 		p := kmsg.NewMetadataResponseTopicPartition()
 		p.Leader, p.LeaderEpoch = node, epoch
 		topic.Partitions = append(topic.Partitions, p)

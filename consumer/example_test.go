@@ -120,8 +120,7 @@ func ExampleOffsetOutOfRangeError() {
 		log.Fatal(err)
 	}
 	_, err = c.Poll(ctx)
-	var out *consumer.OffsetOutOfRangeError
-	if errors.As(err, &out) {
+	if out, ok := errors.AsType[*consumer.OffsetOutOfRangeError](err); ok {
 		fmt.Println("the log holds", out.LogStart, "to", out.LogEnd)
 	}
 	// Output:

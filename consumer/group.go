@@ -91,7 +91,7 @@ func newGroup(c *Consumer) *group {
 	g := &group{c: c, wake: make(chan struct{}, 1), done: make(chan struct{}), protocol: &classic{generation: -1}}
 	g.ctx, g.cancel = context.WithCancel(c.ctx)
 	if c.options.GroupInstanceID != "" {
-		g.instance = kmsg.StringPtr(c.options.GroupInstanceID)
+		g.instance = new(c.options.GroupInstanceID)
 	}
 	if c.options.Protocol == ConsumerProtocol {
 		g.protocol = &nextGen{}

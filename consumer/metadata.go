@@ -318,7 +318,7 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 		req.Topics = []kmsg.MetadataRequestTopic{}
 		for _, name := range sortedSet(topics) {
 			t := kmsg.NewMetadataRequestTopic()
-			t.Topic = kmsg.StringPtr(name)
+			t.Topic = new(name)
 			req.Topics = append(req.Topics, t)
 		}
 	}

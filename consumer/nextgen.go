@@ -177,10 +177,10 @@ func (p *nextGen) heartbeatRequest(g *group, topics []string) *kmsg.ConsumerGrou
 		req.RebalanceTimeoutMillis = int32(g.c.options.MaxPollInterval.Milliseconds())
 		req.InstanceID = g.instance
 		if g.c.options.ClientRack != "" {
-			req.RackID = kmsg.StringPtr(g.c.options.ClientRack)
+			req.RackID = new(g.c.options.ClientRack)
 		}
 		if g.c.options.RemoteAssignor != "" {
-			req.ServerAssignor = kmsg.StringPtr(g.c.options.RemoteAssignor)
+			req.ServerAssignor = new(g.c.options.RemoteAssignor)
 		}
 	}
 	if joins || !p.ownedSent {

@@ -279,7 +279,7 @@ func (s *scriptedCluster) metadataOf() kmsg.Response {
 		resp.Brokers = append(resp.Brokers, b)
 	}
 	t := kmsg.NewMetadataResponseTopic()
-	t.Topic, t.TopicID = kmsg.StringPtr(s.topic), s.id
+	t.Topic, t.TopicID = new(s.topic), s.id
 	for i, l := range s.logs {
 		p := kmsg.NewMetadataResponseTopicPartition()
 		p.Partition, p.Leader, p.LeaderEpoch = int32(i), l.leader, l.epoch
@@ -303,7 +303,7 @@ func (s *scriptedCluster) committed(r *kmsg.OffsetFetchRequest) kmsg.Response {
 				p := kmsg.NewOffsetFetchResponseGroupTopicPartition()
 				p.Partition, p.Offset, p.LeaderEpoch = n, -1, -1
 				if c, ok := s.commits[n]; ok {
-					p.Offset, p.LeaderEpoch, p.Metadata = c.offset, c.epoch, kmsg.StringPtr(c.metadata)
+					p.Offset, p.LeaderEpoch, p.Metadata = c.offset, c.epoch, new(c.metadata)
 				}
 				topic.Partitions = append(topic.Partitions, p)
 			}

@@ -63,7 +63,7 @@ func ListTopicStates(ctx context.Context, client *kgo.Client, names ...string) (
 		}
 		for _, p := range t.Partitions {
 			topic.Partitions = append(topic.Partitions, PartitionState{
-				TopicPartition: kafka.TopicPartition{Topic: topic.Name, Partition: p.Partition}, TopicID: t.TopicID,
+				Topic: topic.Name, Partition: p.Partition, TopicID: t.TopicID,
 				Leader: p.Leader, LeaderEpoch: p.LeaderEpoch, Replicas: p.Replicas, ISR: p.ISR,
 				Adding: adding.Of(topic.Name, p.Partition),
 			})

@@ -129,7 +129,7 @@ func (s *session) normalize(text string) string {
 func (s *session) run(line string, words ...string) string {
 	s.t.Helper()
 	args := slices.Clone(s.flags)
-	for _, arg := range strings.Fields(line) {
+	for arg := range strings.FieldsSeq(line) {
 		if path, inDir := strings.CutPrefix(arg, "DIR/"); inDir {
 			arg = filepath.Join(s.dir, path)
 		}

@@ -174,7 +174,7 @@ func TestClusterFeatures(t *testing.T) {
 	shows := func(name, level string) {
 		t.Helper()
 		harness.Until(t, name+" is at "+level, func() bool {
-			for _, line := range strings.Split(runAt(addr, "", "cluster", "features", "describe").out, "\n") {
+			for line := range strings.SplitSeq(runAt(addr, "", "cluster", "features", "describe").out, "\n") {
 				if words := strings.Fields(line); len(words) == 3 && words[0] == name && words[1] == level {
 					return true
 				}

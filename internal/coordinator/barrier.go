@@ -51,7 +51,7 @@ func (h *host[S, R]) Confirm(ctx context.Context, ids []string) []error {
 }
 
 func (r *runner[S, R]) leadership() kafka.Leadership {
-	return kafka.Leadership{TopicPartition: kafka.TopicPartition{Topic: r.topic, Partition: r.id}, LeaderEpoch: r.epoch}
+	return kafka.Leadership{Topic: r.topic, Partition: r.id, LeaderEpoch: r.epoch}
 }
 
 // confirmRejection returns timeline.ErrNotCoordinator in place of a rejection that the next coordinator might not send.

@@ -19,8 +19,7 @@ func (r replicaPartition) Append(batch record.Batch, leaderEpoch int32, expected
 	guard, _ := opts.Guard.(replica.TxnGuard)
 	_, _, err := r.p.AppendCoordinator(batch, leaderEpoch, expectedEnd,
 		replica.CoordinatorAppend{Guard: guard, TxnV2: opts.TxnV2})
-	var moved *replica.UnexpectedOffsetError
-	if errors.As(err, &moved) {
+	if _, ok := errors.AsType[*replica.UnexpectedOffsetError](err); ok {
 		return errors.Join(errEndMoved, err)
 	}
 	return err

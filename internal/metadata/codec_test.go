@@ -214,7 +214,7 @@ func TestRandomRecordsRoundTrip(t *testing.T) {
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		keys := make([]int16, 0, len(schemas))
-		for key := int16(0); key < 30; key++ {
+		for key := range int16(30) {
 			if schemas[key] != nil {
 				keys = append(keys, key)
 			}

@@ -72,7 +72,7 @@ func TestFailedLogDirectoryTakesOnlyItsReplicasOffline(t *testing.T) {
 		return slices.Equal(b.Directories, []kafka.UUID{ids[first]})
 	})
 	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr("t")}}
+	req.Topics = []kmsg.MetadataRequestTopic{{Topic: new("t")}}
 	harness.Until(t, "clients see which replicas are offline", func() bool {
 		for _, p := range harness.Request[*kmsg.MetadataResponse](t, n, "PLAINTEXT", req).Topics[0].Partitions {
 			gone := slices.Contains(lost, p.Partition)

@@ -31,7 +31,7 @@ func TestUnauthorizedClientLearnsNothingAboutATopic(t *testing.T) {
 		for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); {
 			req := kmsg.NewPtrMetadataRequest()
 			one := kmsg.NewMetadataRequestTopic()
-			one.Topic = kmsg.StringPtr("t")
+			one.Topic = new("t")
 			req.Topics = append(req.Topics, one)
 			if got := request(req).(*kmsg.MetadataResponse).Topics[0]; got.ErrorCode == 0 {
 				return got.TopicID
@@ -55,7 +55,7 @@ func TestUnauthorizedClientLearnsNothingAboutATopic(t *testing.T) {
 	if got := remove(nil, id); got.ErrorCode != 29 || got.Topic != nil || got.TopicID != id {
 		t.Errorf("by id without DESCRIBE: %+v", got)
 	}
-	if got := remove(kmsg.StringPtr("none"), [16]byte{}); got.ErrorCode != 29 {
+	if got := remove(new("none"), [16]byte{}); got.ErrorCode != 29 {
 		t.Errorf("an unknown name without DESCRIBE: %+v", got)
 	}
 	req := kmsg.NewPtrMetadataRequest()
@@ -70,7 +70,7 @@ func TestUnauthorizedClientLearnsNothingAboutATopic(t *testing.T) {
 	if got := remove(nil, id); got.ErrorCode != 29 {
 		t.Errorf("by id without DELETE: %+v", got)
 	}
-	if got := remove(kmsg.StringPtr("t"), [16]byte{}); got.ErrorCode != 29 {
+	if got := remove(new("t"), [16]byte{}); got.ErrorCode != 29 {
 		t.Errorf("by name without DELETE: %+v", got)
 	}
 

@@ -81,7 +81,7 @@ func votersConfiguredOn(ctx context.Context, client *kgo.Client, broker int32) (
 		return nil, err
 	}
 	for _, setting := range resource.Configs {
-		for _, one := range strings.Fields(strings.ReplaceAll(admin.StringOrEmpty(setting.Value), ",", " ")) {
+		for one := range strings.FieldsSeq(strings.ReplaceAll(admin.StringOrEmpty(setting.Value), ",", " ")) {
 			v := configuredVoter{-1, one}
 			if id, addr, ok := strings.Cut(one, "@"); ok {
 				n, _ := strconv.ParseInt(id, 10, 32) // already validated by the broker

@@ -50,8 +50,7 @@ func decodeGroup(_ record.Batch, r *record.Record) (string, any) {
 		}
 	}
 	rec, err := group.DecodeRecord(r.Key, r.Value)
-	var unknown *group.UnknownRecordTypeError
-	if errors.As(err, &unknown) {
+	if unknown, ok := errors.AsType[*group.UnknownRecordTypeError](err); ok {
 		return decodeKeptGroup(unknown.Type, r)
 	}
 	if err != nil {

@@ -296,8 +296,7 @@ func (d *dumper) segment(path string) error {
 		}
 		return nil
 	})
-	var corrupt *log.CorruptError
-	if errors.As(err, &corrupt) {
+	if corrupt, ok := errors.AsType[*log.CorruptError](err); ok {
 		if corrupt.Offset == size {
 			return nil // the trailer of a segment object follows
 		}

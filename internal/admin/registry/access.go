@@ -15,11 +15,10 @@ import (
 // topicOf returns the topic after which a subject is named, or "" for a shared subject. The serializers' strategies give the names
 // orders-key, orders-value and orders-com.example.Order.
 func topicOf(subject string) string {
-	dash := strings.LastIndexByte(subject, '-')
-	if dash < 0 || strings.Contains(subject, "/") {
+	topic, suffix, hasDash := strings.CutLast(subject, "-")
+	if !hasDash || strings.Contains(subject, "/") {
 		return ""
 	}
-	topic, suffix := subject[:dash], subject[dash+1:]
 	isFileName := slices.Contains([]string{".proto", ".avsc", ".json"}, path.Ext(suffix))
 	isRecordName := strings.Contains(suffix, ".") && !isFileName
 	if kafka.ValidTopicName(topic) == "" && (suffix == "key" || suffix == "value" || isRecordName) {

@@ -250,9 +250,9 @@ func (c Client) Delete(ctx context.Context, subject string, number int, isPerman
 
 // ParseVersion splits SUBJECT or SUBJECT@VERSION. The number is payload.Latest if there is none.
 func ParseVersion(text string) (subject string, number int) {
-	at := strings.LastIndexByte(text, '@')
-	if number, err := strconv.Atoi(text[at+1:]); at > 0 && err == nil && number > 0 {
-		return text[:at], number
+	name, suffix, _ := strings.CutLast(text, "@")
+	if number, err := strconv.Atoi(suffix); name != "" && err == nil && number > 0 {
+		return name, number
 	}
 	return text, payload.Latest
 }

@@ -122,7 +122,7 @@ func TestCommittedOffsetsStayWithinTheRestoredLog(t *testing.T) {
 		"beyond the end":               {offset{at: 101, leaderEpoch: 5}, "100 in epoch 4, lowered from 101"},
 		"acknowledged beyond the end":  {offset{at: 90, deliveries: acknowledged}, "90 in epoch 0, 95-99"},
 		"negative":                     {offset{at: -1}, ""},
-		"of an unknown partition":      {offset{TopicPartition: kafka.TopicPartition{Partition: 2}}, ""},
+		"of an unknown partition":      {offset{Partition: 2}, ""},
 	} {
 		r := bankRestore(Options{}, c.committed)
 		err := r.chooseOffsets(nil)

@@ -95,7 +95,7 @@ func (c *coordinators) addMirrored(source extension.SourcePoint) {
 				continue
 			}
 			added := offset{
-				group: g.Group, TopicPartition: kafka.TopicPartition{Topic: c.names[o.TopicID], Partition: o.Partition}, at: o.Offset,
+				group: g.Group, Topic: c.names[o.TopicID], Partition: o.Partition, at: o.Offset,
 				leaderEpoch: o.LeaderEpoch, metadata: o.Metadata, isShare: g.Share, exact: true,
 			}
 			for _, d := range o.Deliveries {
@@ -354,7 +354,7 @@ func (c *coordinators) replayShares(log batches, exact bool) error {
 	defer c.mu.Unlock()
 	for key, state := range shard.States() {
 		c.addOffset(offset{
-			group: key.Group, TopicPartition: kafka.TopicPartition{Topic: c.names[key.TopicID], Partition: key.Partition},
+			group: key.Group, Topic: c.names[key.TopicID], Partition: key.Partition,
 			at: state.StartOffset, leaderEpoch: -1, isShare: true, deliveries: state.Ranges, exact: exact,
 		})
 	}

@@ -193,7 +193,7 @@ func offsetsOf(ctx context.Context, client *kgo.Client, topic kadm.TopicDetail) 
 	var partitions []admin.PartitionState
 	for _, p := range topic.Partitions {
 		partitions = append(partitions, admin.PartitionState{
-			TopicPartition: kafka.TopicPartition{Topic: topic.Topic, Partition: p.Partition}, Leader: p.Leader,
+			Topic: topic.Topic, Partition: p.Partition, Leader: p.Leader,
 		})
 	}
 	at := func(timestamp int64) admin.PartitionNumbers {

@@ -51,15 +51,15 @@ func parseAddressLimits(text string) (map[string]int, bool) {
 		if part == "" { // Kafka allows a trailing comma here
 			continue
 		}
-		colon := strings.LastIndexByte(part, ':')
-		if colon < 0 {
+		host, count, hasColon := strings.CutLast(part, ":")
+		if !hasColon {
 			return nil, false
 		}
-		addr, err := netip.ParseAddr(strings.Trim(part[:colon], "[] "))
+		addr, err := netip.ParseAddr(strings.Trim(host, "[] "))
 		if err != nil {
 			return nil, false
 		}
-		limit, err := strconv.ParseInt(strings.TrimSpace(part[colon+1:]), 10, 32)
+		limit, err := strconv.ParseInt(strings.TrimSpace(count), 10, 32)
 		if err != nil || limit < 0 {
 			return nil, false
 		}

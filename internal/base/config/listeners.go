@@ -44,16 +44,16 @@ func ParseListeners(text string) ([]Listener, error) {
 		if l.Name == "" {
 			return nil, fmt.Errorf("%q has no listener name", part)
 		}
-		colon := strings.LastIndexByte(address, ':')
-		if colon < 0 {
+		host, portText, hasPort := strings.CutLast(address, ":")
+		if !hasPort {
 			return nil, fmt.Errorf("%q has no port", part)
 		}
-		port, err := strconv.ParseUint(address[colon+1:], 10, 16)
+		port, err := strconv.ParseUint(portText, 10, 16)
 		if err != nil {
 			return nil, fmt.Errorf("%q: port must be 0 to 65535", part)
 		}
 		l.Port = uint16(port)
-		l.Host = address[:colon]
+		l.Host = host
 		if h, ok := strings.CutPrefix(l.Host, "["); ok {
 			h, closed := strings.CutSuffix(h, "]")
 			if _, err := netip.ParseAddr(h); err != nil || !closed {

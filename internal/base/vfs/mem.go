@@ -3,6 +3,7 @@ package vfs
 import (
 	"io"
 	"io/fs"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -319,9 +320,7 @@ func (m *Mem) SyncDir(name string) error {
 		return &os.PathError{Op: "syncdir", Path: name, Err: syscall.ENOTDIR}
 	}
 	d.durable = make(map[string]*memNode, len(d.entries))
-	for k, n := range d.entries {
-		d.durable[k] = n
-	}
+	maps.Copy(d.durable, d.entries)
 	d.changes = nil
 	return nil
 }
@@ -562,9 +561,7 @@ func (c *crash) names(n *memNode) map[string]*memNode {
 		return n.entries
 	}
 	names := make(map[string]*memNode, len(n.durable))
-	for k, v := range n.durable {
-		names[k] = v
-	}
+	maps.Copy(names, n.durable)
 	if c.loss == LoseUnsynced {
 		return names
 	}

@@ -92,12 +92,12 @@ only if the others will not return. --dry-run shows what each election would ris
 func partitionsByTopic(names []string) (map[string][]int32, error) {
 	topics := map[string][]int32{}
 	for _, name := range names {
-		at := strings.LastIndexByte(name, '-')
-		id, err := strconv.ParseInt(name[at+1:], 10, 32)
-		if at <= 0 || err != nil || id < 0 {
+		topic, number, _ := strings.CutLast(name, "-")
+		id, err := strconv.ParseInt(number, 10, 32)
+		if topic == "" || err != nil || id < 0 {
 			return nil, command.Usagef("%s is not a partition: write TOPIC-PARTITION, such as orders-3", name)
 		}
-		topics[name[:at]] = append(topics[name[:at]], int32(id))
+		topics[topic] = append(topics[topic], int32(id))
 	}
 	return topics, nil
 }

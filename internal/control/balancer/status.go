@@ -3,6 +3,7 @@ package balancer
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -87,9 +88,7 @@ func (b *Balancer) Status(img *metadata.Image) extension.BalancerStatus {
 		status.Waiting = "it has not planned for the latest changes yet"
 	}
 	incoming := map[int32]int64{}
-	for id, bytes := range o.plannedBytes {
-		incoming[id] = bytes
-	}
+	maps.Copy(incoming, o.plannedBytes)
 	timeIsKnown := !v.settings.Paused || len(o.planned) == 0
 	for _, p := range v.survey.running {
 		move := v.moveStatus(p, incoming)

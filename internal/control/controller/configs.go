@@ -356,8 +356,7 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 	case metadata.ResourceClientMetrics:
 		err = config.ValidateClientMetrics(after)
 		// Clients expect INVALID_REQUEST for some mistakes in a subscription, and INVALID_CONFIG for the rest.
-		var wrong *config.RequestError
-		if errors.As(err, &wrong) {
+		if _, ok := errors.AsType[*config.RequestError](err); ok {
 			return errorf(ErrInvalidRequest, "%v", err)
 		}
 	case metadata.ResourceBroker:

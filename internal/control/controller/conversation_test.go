@@ -47,7 +47,7 @@ func (k *cluster) converse(t *testing.T, d *datadriven.TestData, start time.Time
 	d.MaybeScanArgs(t, "by", &by)
 	var list string
 	if d.MaybeScanArgs(t, "replicas", &list) || d.MaybeScanArgs(t, "isr", &list) {
-		for _, part := range strings.Split(list, "/") {
+		for part := range strings.SplitSeq(list, "/") {
 			var id int
 			if _, err := fmt.Sscan(part, &id); err != nil {
 				t.Fatalf("expected a broker ID, got %v, %v", d.Pos, err)

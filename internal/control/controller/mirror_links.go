@@ -172,9 +172,9 @@ func CheckMirrorSettings(settings extension.MirrorSettings) *Error {
 		return errorf(ErrInvalidRequest, "a link needs 1 to %d bootstrap servers", maxBootstrapServers)
 	}
 	for _, address := range settings.Bootstrap {
-		colon := strings.LastIndexByte(address, ':')
-		port, err := strconv.ParseUint(address[colon+1:], 10, 16)
-		if colon < 1 || err != nil || port == 0 || len(address) > maxMirrorTextLength {
+		host, portText, _ := strings.CutLast(address, ":")
+		port, err := strconv.ParseUint(portText, 10, 16)
+		if host == "" || err != nil || port == 0 || len(address) > maxMirrorTextLength {
 			return errorf(ErrInvalidRequest, "the bootstrap server %.300q is not of the form HOST:PORT", address)
 		}
 	}

@@ -360,8 +360,7 @@ func recordsOf(b record.Batch) (controls []metadata.ControlRecord, records []met
 			return nil, nil, err
 		}
 		rec, err := metadata.DecodeControl(kind, it.Record().Value)
-		var unknown *metadata.UnknownControlTypeError
-		if errors.As(err, &unknown) {
+		if _, ok := errors.AsType[*metadata.UnknownControlTypeError](err); ok {
 			// A later release may have written it, and it holds no metadata.
 			continue
 		}

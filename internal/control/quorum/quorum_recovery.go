@@ -71,9 +71,8 @@ func readStopped(fsys vfs.FS, metadataDir string) (*KafkaLog, error) {
 		})
 	}
 	k := &kafkaReader{fs: fsys, KafkaLog: KafkaLog{Dir: dir, Epoch: -1, QuorumEpoch: -1}}
-	var unreadable *KafkaLogError
 	err = k.read(entries)
-	if errors.As(err, &unreadable) {
+	if unreadable, ok := errors.AsType[*KafkaLogError](err); ok {
 		// Stele may have written this log, so the message must not name Apache Kafka.
 		return nil, fmt.Errorf("%s: %w", unreadable.File, unreadable.Err)
 	}

@@ -308,8 +308,7 @@ func walkSnapshotBatch(
 			footer = true
 		}
 		rec, err := metadata.DecodeControl(kind, it.Record().Value)
-		var unknown *metadata.UnknownControlTypeError
-		if errors.As(err, &unknown) {
+		if _, ok := errors.AsType[*metadata.UnknownControlTypeError](err); ok {
 			continue // a later release may have written it, and it holds no metadata
 		}
 		if err != nil {

@@ -250,8 +250,7 @@ func (e *gapError) Error() string {
 // acknowledged, so the log is truncated there.
 func (s *storage) scan() error {
 	err := s.scanBatches()
-	var gap *gapError
-	if errors.As(err, &gap) {
+	if gap, ok := errors.AsType[*gapError](err); ok {
 		return s.log.TruncateTo(gap.offset, "gap left by a crash")
 	}
 	return err

@@ -284,8 +284,7 @@ func VerifySnapshot(fsys vfs.FS, name string) error {
 		_, _, err := metadata.DecodeRecord(value)
 		return err
 	})
-	var broken *SnapshotError
-	if errors.As(err, &broken) {
+	if broken, ok := errors.AsType[*SnapshotError](err); ok {
 		return broken.Err
 	}
 	return err

@@ -28,7 +28,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 	for _, members := range []int{10, 1000} {
 		b.Run(fmt.Sprint(members), func(b *testing.B) {
 			r := newRig(Config{})
-			v := &GroupMetadataValue{ProtocolType: "consumer", Generation: 1, Protocol: ptr("range"), Leader: ptr("m0")}
+			v := &GroupMetadataValue{ProtocolType: "consumer", Generation: 1, Protocol: new("range"), Leader: new("m0")}
 			for i := range members {
 				v.Members = append(v.Members, GroupMetadataMember{
 					MemberID: fmt.Sprintf("m%d", i), SessionTimeoutMs: 45000, RebalanceTimeoutMs: 60000,

@@ -1,6 +1,9 @@
 package group
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // A DescribedConsumerGroup is the ConsumerGroupDescribe result for one group. Err is ErrGroupIDNotFound for an unknown
 // group.
@@ -66,9 +69,7 @@ func (s *Shard) DescribeConsumerGroup(id string) DescribedConsumerGroup {
 		}
 		out.Epoch = current.Epoch
 		has := ownershipOf(current.Assigned, current.Epoch)
-		for p, epoch := range ownershipOf(current.Revoking, current.Epoch) {
-			has[p] = epoch
-		}
+		maps.Copy(has, ownershipOf(current.Revoking, current.Epoch))
 		out.Assigned = s.described(listOf(has))
 		if target, ok := g.targets.Committed(member); ok {
 			out.Target = s.described(target.Partitions)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -425,13 +426,9 @@ func (b *heartbeatUpdate) topics() map[string]int {
 // expression results.
 func (g *consumerGroup) topics(change map[string]*ConsumerMemberValue, resolved map[string][]string) map[string]int {
 	counts := make(map[string]int, len(g.byTopic))
-	for topic, n := range g.byTopic {
-		counts[topic] = n
-	}
+	maps.Copy(counts, g.byTopic)
 	regexes := make(map[string]int, len(g.byRegex))
-	for regex, n := range g.byRegex {
-		regexes[regex] = n
-	}
+	maps.Copy(regexes, g.byRegex)
 	count := func(m *ConsumerMemberValue, n int) {
 		for _, topic := range m.Topics {
 			add(counts, topic, n)
@@ -463,9 +460,7 @@ func (g *consumerGroup) topics(change map[string]*ConsumerMemberValue, resolved 
 // assignors counts members by preferred assignor, including this heartbeat's change.
 func (b *heartbeatUpdate) assignors() map[string]int {
 	counts := map[string]int{}
-	for name, n := range b.g.assignors {
-		counts[name] = n
-	}
+	maps.Copy(counts, b.g.assignors)
 	if b.known != nil && deref(b.known.Assignor) != "" {
 		add(counts, *b.known.Assignor, -1)
 	}
@@ -506,9 +501,7 @@ func (b *heartbeatUpdate) assign() {
 		return
 	}
 	members := make(map[string]*ConsumerMemberValue, len(b.g.members.Newest())+1)
-	for id, m := range b.g.members.Newest() {
-		members[id] = m
-	}
+	maps.Copy(members, b.g.members.Newest())
 	delete(members, b.replaced)
 	members[b.id] = b.member
 	had := func(id string) []TopicPartitions {

@@ -1,6 +1,10 @@
 package group
 
-import "github.com/stelelog/stele/internal/base/kafka"
+import (
+	"maps"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+)
 
 // checkConsumerCommitter validates the member and epoch of a commit. An earlier epoch is accepted for partitions that
 // the member has owned since that epoch (KIP-1251).
@@ -20,9 +24,7 @@ func (s *Shard) checkConsumerCommitter(g *consumerGroup, c committer) error {
 // ownedSinceCommitEpoch reports whether a member has owned all partitions of a commit since the commit's epoch.
 func (s *Shard) ownedSinceCommitEpoch(current *ConsumerCurrentValue, c committer) bool {
 	has := ownershipOf(current.Assigned, current.Epoch)
-	for p, epoch := range ownershipOf(current.Revoking, current.Epoch) {
-		has[p] = epoch
-	}
+	maps.Copy(has, ownershipOf(current.Revoking, current.Epoch))
 	for _, t := range c.partitions {
 		id := t.TopicID
 		if topic, ok := s.image.Topic(t.Topic); ok && id == [16]byte{} {

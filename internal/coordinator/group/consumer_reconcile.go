@@ -1,6 +1,10 @@
 package group
 
-import "github.com/stelelog/stele/internal/base/kafka"
+import (
+	"maps"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+)
 
 // A reconciliation computes one step from a member's current assignment towards its target.
 type reconciliation struct {
@@ -75,9 +79,7 @@ func (r *reconciliation) drop() *ConsumerCurrentValue {
 	if !r.meets(revoke) && c.State == memberStable {
 		return r.changedTo(&ConsumerCurrentValue{Epoch: c.Epoch, State: memberStable, Assigned: keep.list()})
 	}
-	for p, epoch := range ownershipOf(c.Revoking, c.Epoch) {
-		revoke[p] = epoch
-	}
+	maps.Copy(revoke, ownershipOf(c.Revoking, c.Epoch))
 	return r.changedTo(&ConsumerCurrentValue{
 		Epoch: c.Epoch, State: memberUnrevoked, Assigned: keep.list(), Revoking: revoke.list(),
 	})

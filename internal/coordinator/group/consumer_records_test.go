@@ -14,7 +14,7 @@ func TestRecordsOfConsumerGroupsAreKafkasBytes(t *testing.T) {
 	memberOf := func(classic *ClassicMember) Record {
 		return &ConsumerMemberRecord{
 			"g1", "m1", &ConsumerMemberValue{
-				ClientID: "c", ClientHost: "/10.0.0.1", Topics: []string{"orders"}, Regex: ptr(""),
+				ClientID: "c", ClientHost: "/10.0.0.1", Topics: []string{"orders"}, Regex: new(""),
 				RebalanceTimeoutMs: 300000, Classic: classic,
 			},
 		}

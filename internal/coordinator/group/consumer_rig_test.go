@@ -157,10 +157,10 @@ func requestTopics(text string) []kmsg.ConsumerGroupHeartbeatRequestTopic {
 	if text == "-" {
 		return topics
 	}
-	for _, part := range strings.Split(text, ";") {
+	for part := range strings.SplitSeq(text, ";") {
 		name, list, _ := strings.Cut(part, ":")
 		t := kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: idOf(name)}
-		for _, number := range strings.Split(list, ",") {
+		for number := range strings.SplitSeq(list, ",") {
 			p := int32(0)
 			_, _ = fmt.Sscanf(number, "%d", &p)
 			t.Partitions = append(t.Partitions, p)
@@ -376,7 +376,7 @@ func TestRegexMatchesOnlyAuthorizedTopics(t *testing.T) {
 	r.setTopics([]string{"seen:1", "secret:1"})
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 	req.Version, req.Group, req.MemberID, req.RebalanceTimeoutMillis = 1, "g", "m", 60000
-	req.Topics, req.SubscribedTopicRegex = []kmsg.ConsumerGroupHeartbeatRequestTopic{}, kmsg.StringPtr(".*")
+	req.Topics, req.SubscribedTopicRegex = []kmsg.ConsumerGroupHeartbeatRequestTopic{}, new(".*")
 	client := RequestContext{MayDescribe: func(topic string) bool { return topic != "secret" }}
 	r.apply(r.s.ConsumerGroupHeartbeat(r.now, r.handle("m"), client, req))
 	if _, err := r.step(parseStep("resolve")); err != nil {

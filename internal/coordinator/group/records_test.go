@@ -19,8 +19,6 @@ func unhex(t testing.TB, s string) []byte {
 	return b
 }
 
-func ptr(s string) *string { return &s }
-
 var topicID = [16]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}
 
 const exampleTime = 1700000000000
@@ -28,7 +26,7 @@ const exampleTime = 1700000000000
 // exampleGroup returns the example group with the fields that value version v supports.
 func exampleGroup(v int16, instanceID *string) *GroupMetadataValue {
 	g := &GroupMetadataValue{
-		ProtocolType: "consumer", Generation: 3, Protocol: ptr("range"), Leader: ptr("m1"),
+		ProtocolType: "consumer", Generation: 3, Protocol: new("range"), Leader: new("m1"),
 		CurrentStateTimestamp: exampleTime,
 		Members: []GroupMetadataMember{{
 			MemberID: "m1", InstanceID: instanceID, ClientID: "c", ClientHost: "/10.0.0.1",
@@ -73,7 +71,7 @@ func TestRecordsOfGroupsAreKafkasBytes(t *testing.T) {
 			"0003" + head + "0000018bcfe56800 00000001 00026d31 ffff 000163 00092f31302e302e302e31 000493e0 0000afc8 00000001aa 00000002bbcc",
 		},
 		{
-			"v3 static", 3, exampleGroup(3, ptr("i1")),
+			"v3 static", 3, exampleGroup(3, new("i1")),
 			"0003" + head + "0000018bcfe56800 00000001 00026d31 00026931 000163 00092f31302e302e302e31 000493e0 0000afc8 00000001aa 00000002bbcc",
 		},
 		{

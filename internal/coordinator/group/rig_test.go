@@ -417,7 +417,7 @@ func joinRequest(group, memberID, instance string, session, rebalance int32, pro
 	if instance != "" {
 		req.InstanceID = &instance
 	}
-	for _, p := range strings.Fields(strings.ReplaceAll(protocols, ",", " ")) {
+	for p := range strings.FieldsSeq(strings.ReplaceAll(protocols, ",", " ")) {
 		name, metadata, _ := strings.Cut(p, ":")
 		req.Protocols = append(req.Protocols, kmsg.JoinGroupRequestProtocol{Name: name, Metadata: []byte(metadata)})
 	}

@@ -40,7 +40,7 @@ func runScript(t *testing.T, name string) {
 			return "unknown directive " + d.Cmd
 		}
 		rig.out.Reset()
-		for _, line := range strings.Split(d.Input, "\n") {
+		for line := range strings.SplitSeq(d.Input, "\n") {
 			if line, _, _ = strings.Cut(line, "#"); strings.TrimSpace(line) == "" {
 				continue
 			}
@@ -166,7 +166,7 @@ func (r *rig) step(st step) (*rig, error) {
 		}))
 	case "leave":
 		req := &kmsg.LeaveGroupRequest{Version: int16(st.int("v", 5)), Group: group, MemberID: st.str("id", "")}
-		for _, id := range strings.Split(st.str("id", ""), ",") {
+		for id := range strings.SplitSeq(st.str("id", ""), ",") {
 			req.Members = append(req.Members,
 				kmsg.LeaveGroupRequestMember{MemberID: id, InstanceID: st.pointer("instance")})
 		}

@@ -185,7 +185,7 @@ func TestShareGroupDeletionRemovesTargetsOfFormerMembers(t *testing.T) {
 func TestShareMembersAreDescribedInOrder(t *testing.T) {
 	t.Parallel()
 	r := newRig(Config{})
-	for _, id := range strings.Split("hcfadgbe", "") {
+	for id := range strings.SplitSeq("hcfadgbe", "") {
 		r.steps(t, "share "+id+" names=T")
 	}
 	ids := convert(r.s.ShareGroups().Describe("g").Members, func(m DescribedConsumer) string { return m.ID })

@@ -11,7 +11,7 @@ import (
 func TestShareRecordsAreKafkasBytes(t *testing.T) {
 	t.Parallel()
 	const g, m, id = " 000167", " 000167 00016d", " 0102030405060708090a0b0c0d0e0f10 "
-	member := &MemberRecord[ShareMemberValue]{10, "g", "m", &ShareMemberValue{ptr("r"), "c", "h", []string{"a", "b"}}}
+	member := &MemberRecord[ShareMemberValue]{10, "g", "m", &ShareMemberValue{new("r"), "c", "h", []string{"a", "b"}}}
 	partitions := []TopicPartitions{{TopicID: topicID, Partitions: []int32{0, 1}}}
 	target := &MemberRecord[ShareTargetMemberValue]{13, "g", "m", &ShareTargetMemberValue{partitions}}
 	current := &MemberRecord[ShareCurrentValue]{14, "g", "m", &ShareCurrentValue{5, 4, 0, partitions}}

@@ -224,7 +224,7 @@ func TestStaleCompletionRetryIsDropped(t *testing.T) {
 func TestListIsSortedByID(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, Version2)
-	for _, id := range strings.Split("hcfadgbe", "") {
+	for id := range strings.SplitSeq("hcfadgbe", "") {
 		r.init(id, -1, -1)
 	}
 	got := ""

@@ -147,8 +147,7 @@ func (d *Directories) FormQuorum(ctx context.Context, peers *quorum.PeerTranspor
 		"directory", d.IDs[dir].String(), "voters", ids)
 	voters, err := peers.Form(ctx, ids, waiting)
 	setState(StillStarting)
-	var emptied *quorum.EmptiedDiskError
-	if errors.As(err, &emptied) {
+	if _, ok := errors.AsType[*quorum.EmptiedDiskError](err); ok {
 		return d.formatAsObserver(err)
 	}
 	if err != nil {

@@ -38,8 +38,8 @@ func shapeOf(t reflect.Type, enclosing []reflect.Type) any {
 // membersOf is shapeOf for a struct.
 func membersOf(t reflect.Type, enclosing []reflect.Type) map[string]any {
 	members := map[string]any{}
-	for i := range t.NumField() {
-		field := t.Field(i)
+	for field := range t.Fields() {
+		field := field
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		isVisible := field.IsExported() || field.Anonymous
 		if name == "-" || !isVisible {

@@ -27,8 +27,8 @@ func fillResponse(v reflect.Value, depth int) {
 			fillResponse(v.Index(i), depth+1)
 		}
 	case reflect.Struct:
-		for i := range v.NumField() {
-			fillResponse(v.Field(i), depth+1)
+		for _, field := range v.Fields() {
+			fillResponse(field, depth+1)
 		}
 	default:
 		v.Set(otherThan(v))

@@ -74,7 +74,7 @@ func drawFetch(t *rapid.T, version int16) *kmsg.FetchRequest {
 		req.Rack = rapid.StringN(0, 8, 30).Draw(t, "rack")
 	}
 	if version >= 12 && rapid.Bool().Draw(t, "cluster") {
-		req.ClusterID = kmsg.StringPtr(rapid.StringN(0, 8, 30).Draw(t, "cluster id"))
+		req.ClusterID = new(rapid.StringN(0, 8, 30).Draw(t, "cluster id"))
 	}
 	drawTags(t, &req.UnknownTags, version >= 12)
 	return req
@@ -278,7 +278,7 @@ func drawFetchResponse(t *rapid.T, version int16, file memFile) (*FetchResponse,
 		b := kmsg.NewFetchResponseBroker()
 		b.NodeID, b.Host, b.Port = i32.Draw(t, "node"), rapid.StringN(0, 8, 200).Draw(t, "host"), i32.Draw(t, "port")
 		if rapid.Bool().Draw(t, "rack") {
-			b.Rack = kmsg.StringPtr("r")
+			b.Rack = new("r")
 		}
 		ours.Brokers = append(ours.Brokers, b)
 		if version >= 16 {

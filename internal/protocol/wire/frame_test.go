@@ -12,7 +12,6 @@ import (
 	"unicode/utf8"
 	"weak"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
 	"pgregory.net/rapid"
 )
 
@@ -80,7 +79,7 @@ func TestRequestHeaderRoundTrip(t *testing.T) {
 		corr := rapid.Int32().Draw(t, "correlation id")
 		var client *string
 		if rapid.Bool().Draw(t, "client") {
-			client = kmsg.StringPtr(rapid.StringN(0, 10, 300).Draw(t, "client id"))
+			client = new(rapid.StringN(0, 10, 300).Draw(t, "client id"))
 		}
 		frame := AppendRequestHeader(nil, api.Key, version, corr, client, false)
 		if api.Flexible(version) {
@@ -105,7 +104,7 @@ func TestRequestHeaderRoundTrip(t *testing.T) {
 
 // The header decoder never panics, returns a suffix of the frame, and never returns a client ID longer than the frame.
 func FuzzDecodeRequestHeader(f *testing.F) {
-	f.Add(AppendRequestHeader(nil, 18, 3, 1, kmsg.StringPtr("client"), true))
+	f.Add(AppendRequestHeader(nil, 18, 3, 1, new("client"), true))
 	f.Add([]byte{0, 18, 0, 99, 0, 0, 0, 1, 0xff, 0xff, 1, 1, 0x7f})
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		h, rest, err := DecodeRequestHeader(frame, new(Names))

@@ -15,7 +15,7 @@ func drawProduce(t *rapid.T, version int16) *kmsg.ProduceRequest {
 	req := kmsg.NewPtrProduceRequest()
 	req.Version = version
 	if rapid.Bool().Draw(t, "transactional") {
-		req.TransactionID = kmsg.StringPtr(rapid.StringN(0, 5, 20).Draw(t, "txn"))
+		req.TransactionID = new(rapid.StringN(0, 5, 20).Draw(t, "txn"))
 	}
 	req.Acks = rapid.Int16().Draw(t, "acks")
 	req.TimeoutMillis = rapid.Int32().Draw(t, "timeout")

@@ -20,7 +20,7 @@ func TestSyncGroupTagsAreStripped(t *testing.T) {
 		req.Group, req.MemberID = rapid.StringN(0, 9, 30).Draw(t, "group"), rapid.StringN(0, 9, 30).Draw(t, "member")
 		if rapid.Bool().Draw(t, "static") {
 			req.InstanceID, req.Protocol, req.ProtocolType =
-				kmsg.StringPtr("i"), kmsg.StringPtr("p"), kmsg.StringPtr("t")
+				new("i"), new("p"), new("t")
 		}
 		plain := *req
 		for range rapid.IntRange(0, 4).Draw(t, "assignments") {

@@ -85,8 +85,7 @@ func (p *Partition) asFollower(q FollowQuery, change logChange, f func() error) 
 		return partitionstate.FollowAppend, nil
 	}
 	err = p.failedIO(err)
-	var corrupt *record.CorruptError
-	if errors.As(err, &corrupt) {
+	if _, ok := errors.AsType[*record.CorruptError](err); ok {
 		return partitionstate.FollowBackoff, err // nothing was appended; the corruption may be transient
 	}
 	if log.IsFull(err) || errors.Is(err, errRebuildInSync) || errors.Is(err, log.ErrNeedsRepair) {

@@ -31,7 +31,7 @@ func (n *node) reopen(before func(), with ...func(*Options)) {
 
 // truncations returns the node's logged truncations, as from->to.
 func (n *node) truncations() (all []string) {
-	for _, line := range strings.Split(n.logs.String(), "\n") {
+	for line := range strings.SplitSeq(n.logs.String(), "\n") {
 		from, to, leader := 0, 0, ""
 		at := strings.Index(line, " from=")
 		if !strings.Contains(line, "truncating to match") || at < 0 {

@@ -229,7 +229,7 @@ func TestDamageIsListedInOrder(t *testing.T) {
 		n := newNode(t)
 		var want []DamagedRange
 		var saved []string
-		for _, topic := range strings.Split("a b c d e f g h i j", " ") {
+		for topic := range strings.SplitSeq("a b c d e f g h i j", " ") {
 			n.create(topic, 1)
 			n.produce(topic, recent(1))
 			n.overwriteFile("/data/"+topic+"-0/00000000000000000000.log", len(recent(1))-1, 0xff)

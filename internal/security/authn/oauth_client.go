@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -173,9 +174,7 @@ func unsignedTokens(m loginModule) (tokenSource, error) {
 	return func(context.Context) (string, error) {
 		now := time.Now().Unix()
 		claims := jwt.MapClaims{"iat": now, "exp": now + int64(lifetime)}
-		for name, value := range fixed {
-			claims[name] = value
-		}
+		maps.Copy(claims, fixed)
 		return jwt.NewWithClaims(jwt.SigningMethodNone, claims).SignedString(jwt.UnsafeAllowNoneSignatureType)
 	}, nil
 }

@@ -239,7 +239,7 @@ func TestABrokerReadsNoFileAndNoVariableForALink(t *testing.T) {
 		{"ssl.ca.pem=" + strings.Repeat("x", MaxBytes), "the limit is"},
 	} {
 		properties := map[string]string{}
-		for _, property := range strings.Fields(c.properties) {
+		for property := range strings.FieldsSeq(c.properties) {
 			name, value, _ := strings.Cut(property, "=")
 			properties[name] = value
 		}

@@ -72,8 +72,7 @@ func (a *brokerAPI) heartbeatConsumer(
 // messageOf returns the error message to send with err's code.
 func messageOf(err error) *string {
 	text := err.Error()
-	var known *kerr.Error
-	if errors.As(err, &known) {
+	if known, ok := errors.AsType[*kerr.Error](err); ok {
 		text = known.Description
 	}
 	return &text
@@ -113,7 +112,7 @@ func (a *brokerAPI) consumerGroupDescribe(
 			out.Members = []kmsg.ConsumerGroupDescribeResponseGroupMember{}
 			out.ErrorCode, out.ErrorMessage = errorCode(err), messageOf(err)
 			if errors.Is(err, group.ErrGroupIDNotFound) {
-				out.ErrorMessage = kmsg.StringPtr("Group " + id + " not found.")
+				out.ErrorMessage = new("Group " + id + " not found.")
 			}
 		}
 		if !r.Reserve(&out) {

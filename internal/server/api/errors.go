@@ -201,8 +201,7 @@ func protocolError(err error) *kerr.Error {
 	if err == nil {
 		return nil
 	}
-	var already *kerr.Error
-	if errors.As(err, &already) {
+	if already, ok := errors.AsType[*kerr.Error](err); ok {
 		return already
 	}
 	for _, s := range sentinels {

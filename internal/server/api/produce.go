@@ -388,8 +388,7 @@ func describeProduceError(p *kmsg.ProduceResponseTopicPartition, err error) {
 		e.RelativeOffset, e.ErrorMessage = bad.Index, textOrNil(bad.Message)
 		p.ErrorRecords = append(p.ErrorRecords, e)
 	}
-	var protocol *kerr.Error
-	if !errors.As(err, &protocol) {
+	if _, ok := errors.AsType[*kerr.Error](err); !ok {
 		message := err.Error()
 		p.ErrorMessage = &message
 	}

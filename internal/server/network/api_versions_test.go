@@ -88,7 +88,7 @@ func TestApiVersionsMatchesKafka(t *testing.T) {
 		node := func(cluster *string, id int32) func(*kmsg.ApiVersionsRequest) {
 			return func(r *kmsg.ApiVersionsRequest) { r.ClusterID, r.NodeID = cluster, id }
 		}
-		ours := kmsg.StringPtr("SteleReferenceCluster1")
+		ours := new("SteleReferenceCluster1")
 		ask("v0", 0, nil)
 		ask("v1", 1, nil)
 		ask("v2", 2, nil)
@@ -99,7 +99,7 @@ func TestApiVersionsMatchesKafka(t *testing.T) {
 		ask("empty-name-v5", 5, func(r *kmsg.ApiVersionsRequest) { r.ClientSoftwareName = "" })
 		ask("right-node-v5", 5, node(ours, 1))
 		ask("other-node-v5", 5, node(ours, 2))
-		ask("other-cluster-v5", 5, node(kmsg.StringPtr("another"), 1))
+		ask("other-cluster-v5", 5, node(new("another"), 1))
 		ask("node-no-cluster-v5", 5, node(nil, 1))
 	}
 }

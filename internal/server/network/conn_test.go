@@ -78,7 +78,7 @@ func dialRaw(t testing.TB, addr string) *rawClient {
 
 func frame(req kmsg.Request, corr int32) []byte {
 	return wire.AppendFrame(nil, func(b []byte) []byte {
-		return req.AppendTo(wire.AppendRequestHeader(b, req.Key(), req.GetVersion(), corr, kmsg.StringPtr("test"),
+		return req.AppendTo(wire.AppendRequestHeader(b, req.Key(), req.GetVersion(), corr, new("test"),
 			req.IsFlexible()))
 	})
 }

@@ -38,7 +38,7 @@ func TestMemoryStaysWithinItsBudget(t *testing.T) {
 	flood.Version = 9
 	flood.Topics = make([]kmsg.MetadataRequestTopic, 80_000)
 	for i := range flood.Topics {
-		flood.Topics[i].Topic = kmsg.StringPtr("")
+		flood.Topics[i].Topic = new("")
 		flood.Topics[i].UnknownTags.Set(100, nil)
 	}
 	tagged := frame(flood, 1)

@@ -62,7 +62,7 @@ func (l *Log) ServeRead(ctx context.Context, from extension.SchemaLogPosition) (
 		return page, err
 	}
 	committed, leads := leader.PointPosition(leader.epoch)
-	claim := kafka.Leadership{TopicPartition: kafka.TopicPartition{Topic: kafka.SchemasTopic}, LeaderEpoch: leader.epoch}
+	claim := kafka.Leadership{Topic: kafka.SchemasTopic, LeaderEpoch: leader.epoch}
 	// A leader that is cut off would report a schema as unknown that its successor has registered.
 	isConfirmed := leads && (leader.isOnlyReplica || l.o.Broker.ConfirmLeadership(ctx, []kafka.Leadership{claim})[0])
 	if !isConfirmed {

@@ -75,8 +75,7 @@ func FuzzCheckpoint(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		c, err := Parse(data)
 		if err != nil {
-			var bad *CorruptError
-			if !errors.As(err, &bad) {
+			if _, ok := errors.AsType[*CorruptError](err); !ok {
 				t.Fatal(err)
 			}
 			return

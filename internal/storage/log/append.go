@@ -523,8 +523,7 @@ func (l *Log) assignEpochs(batches []batchInfo) error {
 // diskError classifies an I/O error that left the log unchanged. Running out of disk space or file descriptors is
 // retriable, and so is a removed file; any other error takes the log directory offline.
 func (l *Log) diskError(op string, err error) error {
-	var se *StorageError
-	if errors.As(err, &se) {
+	if se, ok := errors.AsType[*StorageError](err); ok {
 		// A callee has classified the error. If it calls for going offline, this log may have yet to do so.
 		if alreadyHandled := !se.Offline || l.failed != nil; alreadyHandled {
 			return err

@@ -49,9 +49,7 @@ func TestReadersAreConsistentUnderARollingWriter(t *testing.T) {
 	var wg sync.WaitGroup
 	var operations atomic.Int64
 	for range 16 {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			best := int64(-1)
 			for round := 0; ; round++ {
 				select {
@@ -85,7 +83,7 @@ func TestReadersAreConsistentUnderARollingWriter(t *testing.T) {
 					}
 				}
 			}
-		}()
+		})
 	}
 	n, largest, began := int64(0), int64(-1), time.Now()
 	for ; n < 1500 || operations.Load()+n < listOperations; n++ {

@@ -590,11 +590,9 @@ func (d *Dirs) enqueue(f func()) {
 	case d.work <- f:
 	default:
 		// The caller may hold a Log.mu that the queued tasks need, so waiting for room could deadlock.
-		d.wg.Add(1)
-		go func() {
-			defer d.wg.Done()
+		d.wg.Go(func() {
 			f()
-		}()
+		})
 	}
 }
 
@@ -722,11 +720,9 @@ func (d *Dirs) Close(ctx context.Context, brokerEpoch int64) error {
 	errs := make([]error, len(d.dirs))
 	var wg sync.WaitGroup
 	for i, ld := range d.dirs {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			errs[i] = d.closeDir(ctx, ld, brokerEpoch)
-		}()
+		})
 	}
 	wg.Wait()
 	d.unlock()

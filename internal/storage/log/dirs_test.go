@@ -545,9 +545,7 @@ func TestConcurrentLogStartsAreDurable(t *testing.T) {
 	}
 	var wg sync.WaitGroup
 	for p := range int32(n) {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			l, _ := b.dirs.Log("t", p)
 			if err := l.AdvanceLogStart(2, "DeleteRecords"); err != nil {
 				t.Error(err)
@@ -557,7 +555,7 @@ func TestConcurrentLogStartsAreDurable(t *testing.T) {
 			if err != nil || m[kafka.TopicPartition{Topic: "t", Partition: p}] != 2 {
 				t.Errorf("partition %d: %v %v", p, m[kafka.TopicPartition{Topic: "t", Partition: p}], err)
 			}
-		}()
+		})
 	}
 	wg.Wait()
 	b.stop()

@@ -37,8 +37,7 @@ func FuzzOpen(f *testing.F) {
 		o.Clean = wasClean
 		l, err := Open(o)
 		if err != nil {
-			var ce *CorruptError
-			if !errors.As(err, &ce) {
+			if _, ok := errors.AsType[*CorruptError](err); !ok {
 				t.Fatal(err)
 			}
 			return

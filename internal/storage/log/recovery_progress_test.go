@@ -91,7 +91,7 @@ func TestRecoveryReportsProgress(t *testing.T) {
 			lines++
 			var percent int
 			var left time.Duration
-			for _, field := range strings.Fields(line) {
+			for field := range strings.FieldsSeq(line) {
 				name, value, _ := strings.Cut(field, "=")
 				switch name {
 				case "percent":

@@ -103,9 +103,7 @@ func TestFlushConcurrentWithWrites(t *testing.T) {
 	done := make(chan struct{})
 	var wg sync.WaitGroup
 	for i := range 4 {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			for {
 				select {
 				case <-done:
@@ -121,7 +119,7 @@ func TestFlushConcurrentWithWrites(t *testing.T) {
 					return
 				}
 			}
-		}()
+		})
 	}
 	for i := range 600 {
 		x.append(batch(1, 120, ts0))

@@ -58,11 +58,9 @@ func TestTruncationUnderSlowReaders(t *testing.T) {
 			done := make(chan struct{})
 			var wg sync.WaitGroup
 			for r := range 8 {
-				wg.Add(1)
-				go func() {
-					defer wg.Done()
+				wg.Go(func() {
 					slowReader(t, x.log, uint64(r), done)
-				}()
+				})
 			}
 			rng := rand.New(rand.NewPCG(1, 2))
 			for gen := 1; gen < 25; gen++ {

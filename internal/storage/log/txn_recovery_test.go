@@ -57,7 +57,7 @@ func hidden(t failer, x *tester, when string) {
 	if v.LastStableOffset != lso {
 		t.Errorf("%s: last stable offset %d, want %d", when, v.LastStableOffset, lso)
 	}
-	for o := int64(0); o < lso; o++ {
+	for o := range lso {
 		d, err := v.Read(o, lso, 300, true)
 		if err != nil {
 			t.Fatalf("%s: %v", when, err)

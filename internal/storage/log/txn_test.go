@@ -128,7 +128,7 @@ func checkTransactions(t *rapid.T, x *tester) (hw int64) {
 	if v.LastStableOffset != lso {
 		t.Fatalf("hw %d: last stable offset %d, want %d", v.HighWatermark, v.LastStableOffset, lso)
 	}
-	for o := int64(0); o < lso; o++ {
+	for o := range lso {
 		d, err := v.Read(o, lso, rapid.IntRange(1, 1000).Draw(t, "max"), true)
 		if err != nil {
 			t.Fatal(err)

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
-	"sort"
+	"slices"
 
 	"github.com/stelelog/stele/internal/protocol/record"
 )
@@ -23,7 +23,7 @@ func FormatSnapshot(p *Table) []byte {
 	for id := range p.ByID {
 		ids = append(ids, id)
 	}
-	sort.Slice(ids, func(i, j int) bool { return ids[i] < ids[j] })
+	slices.Sort(ids)
 	be := binary.BigEndian
 	b := make([]byte, snapshotHeaderSize, snapshotHeaderSize+len(ids)*snapshotEntrySize)
 	be.PutUint16(b, snapshotVersion)

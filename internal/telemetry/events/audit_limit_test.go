@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stelelog/stele/internal/base/fair"
 )
@@ -26,8 +25,7 @@ func TestAFloodOfChangesIsCountedAndHidesNoOtherOwnerOrTypeOfChange(t *testing.T
 		}
 		create("User:eve", "flood") // the many other owners must not have renewed its burst
 		Log(logger, Entry{Reason: TopicDeleted, Owner: "User:eve", Topic: "deleted", Info: AdminInfo{}})
-		time.Sleep(auditSummaryDelay) // lint:allow sleep: the time is virtual
-		synctest.Wait()
+		synctest.Sleep(auditSummaryDelay) // lint:allow sleep: the time is virtual
 		for text, want := range map[string]int{
 			"topic=flood": auditLinesInBurst, "topic=other": maxAuditSources + 10, "topic=deleted": 1,
 			`owner=User:eve change="topic created" omitted=501`: 1,

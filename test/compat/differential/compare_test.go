@@ -525,8 +525,8 @@ func topError(resp kmsg.Response) int16 {
 // nestedErrors returns the error codes of a response's entries.
 func nestedErrors(resp kmsg.Response) (codes []int16) {
 	v := reflect.ValueOf(resp).Elem()
-	for i := range v.NumField() {
-		collectErrors(v.Field(i), &codes)
+	for _, field := range v.Fields() {
+		collectErrors(field, &codes)
 	}
 	return codes
 }
@@ -541,8 +541,8 @@ func collectErrors(v reflect.Value, codes *[]int16) {
 		}
 	case reflect.Struct:
 		nested := len(*codes)
-		for i := range v.NumField() {
-			collectErrors(v.Field(i), codes)
+		for _, field := range v.Fields() {
+			collectErrors(field, codes)
 		}
 		// An entry's own code counts only if it is an error or the entry has no nested codes.
 		if code := v.FieldByName("ErrorCode"); code.IsValid() && (len(*codes) == nested || code.Int() != 0) {

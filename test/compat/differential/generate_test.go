@@ -217,8 +217,6 @@ func (l *lane) stable(f *fixture, use string) *membership {
 	return m
 }
 
-func ptr[T any](v T) *T { return &v }
-
 var generators = map[int16]generator{
 	0: func(l *lane, f *fixture, version int16) kmsg.Request {
 		req := produceRequest(pick[int16](l, -1, 1), f.one, 0, plain(1+l.rng.IntN(5), stamp))
@@ -326,7 +324,7 @@ var generators = map[int16]generator{
 		}
 		if version >= 5 && l.chance(30) {
 			req := joinRequest(group, "", version)
-			req.InstanceID = ptr("static")
+			req.InstanceID = new("static")
 			return req
 		}
 		first := l.do(version, joinRequest(group, "", version))
@@ -334,7 +332,7 @@ var generators = map[int16]generator{
 			return resp.(*kmsg.JoinGroupResponse).MemberID
 		})
 		req := joinRequest(group, member(group), version)
-		req.Reason = ptr("because")
+		req.Reason = new("because")
 		return req
 	},
 	12: func(l *lane, f *fixture, version int16) kmsg.Request {
@@ -383,7 +381,7 @@ var generators = map[int16]generator{
 		if version >= 5 {
 			// These fields must be set together.
 			if l.chance(50) {
-				req.NodeID, req.ClusterID = 1, ptr(clusterSymbol)
+				req.NodeID, req.ClusterID = 1, new(clusterSymbol)
 			}
 		}
 		return req
@@ -447,7 +445,7 @@ var generators = map[int16]generator{
 		r := kmsg.NewAlterConfigsRequestResource()
 		r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeTopic, f.growing
 		c := kmsg.NewAlterConfigsRequestResourceConfig()
-		c.Name, c.Value = "retention.ms", ptr(fmt.Sprint(1000000000+l.rng.IntN(1000)))
+		c.Name, c.Value = "retention.ms", new(fmt.Sprint(1000000000+l.rng.IntN(1000)))
 		r.Configs = append(r.Configs, c)
 		req.Resources = append(req.Resources, r)
 		req.ValidateOnly = l.chance(50)
@@ -483,7 +481,7 @@ var generators = map[int16]generator{
 		req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 		req.ValidateOnly = l.chance(50)
 		addAlter(req, kmsg.ConfigResourceTypeTopic, f.growing, 0, "retention.ms",
-			ptr(fmt.Sprint(1000000000+l.rng.IntN(1000))))
+			new(fmt.Sprint(1000000000+l.rng.IntN(1000))))
 		return req
 	},
 	47: func(l *lane, f *fixture, version int16) kmsg.Request {
@@ -499,14 +497,14 @@ var generators = map[int16]generator{
 	48: func(l *lane, f *fixture, version int16) kmsg.Request {
 		req := kmsg.NewPtrDescribeClientQuotasRequest()
 		c := kmsg.NewDescribeClientQuotasRequestComponent()
-		c.EntityType, c.MatchType, c.Match = "client-id", 0, ptr(f.group)
+		c.EntityType, c.MatchType, c.Match = "client-id", 0, new(f.group)
 		req.Components = append(req.Components, c)
 		return req
 	},
 	49: func(l *lane, f *fixture, version int16) kmsg.Request {
 		req := kmsg.NewPtrAlterClientQuotasRequest()
 		e := kmsg.NewAlterClientQuotasRequestEntry()
-		e.Entity = append(e.Entity, kmsg.AlterClientQuotasRequestEntryEntity{Type: "client-id", Name: ptr(f.group)})
+		e.Entity = append(e.Entity, kmsg.AlterClientQuotasRequestEntryEntity{Type: "client-id", Name: new(f.group)})
 		e.Ops = append(e.Ops, kmsg.AlterClientQuotasRequestEntryOp{Key: "producer_byte_rate", Value: 1 << 30})
 		req.Entries = append(req.Entries, e)
 		req.ValidateOnly = l.chance(50)

@@ -346,7 +346,7 @@ func (l *lane) bytes(
 	how func(s *side, connection string, b []byte, key, version int16, correlation int32) outcome,
 ) sent {
 	got := sent{req: req, version: version}
-	for try := 0; try < 5; try++ {
+	for try := range 5 {
 		began := time.Now()
 		l.both(func(i int, s *side) {
 			got.outcomes[i] = how(s, "raw", make(i), req.Key(), version, 77)
@@ -516,12 +516,7 @@ func (s *side) leads(topic string, partitions int) bool {
 }
 
 func contains[T any](s []T, fn func(T) bool) bool {
-	for _, v := range s {
-		if fn(v) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(s, fn)
 }
 
 func (l *lane) pause() { time.Sleep(pauseTime) }

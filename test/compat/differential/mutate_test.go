@@ -156,7 +156,7 @@ func (l *lane) bend(key int16, p place) {
 			return
 		}
 		if v.Type().Elem().Kind() == reflect.String {
-			v.Set(reflect.ValueOf(ptr(l.strangeName(key, p.name))))
+			v.Set(reflect.ValueOf(new(l.strangeName(key, p.name))))
 		}
 	case reflect.Array:
 		var id [16]byte

@@ -47,7 +47,7 @@ func apiVersionsPlay(l *lane) {
 	}
 	if l.versions[18][1] >= 5 {
 		for _, node := range []int32{-1, 1, 0, 2, -2} {
-			for _, cluster := range []*string{nil, ptr(clusterSymbol), ptr(""), ptr("another-cluster-000000")} {
+			for _, cluster := range []*string{nil, new(clusterSymbol), new(""), new("another-cluster-000000")} {
 				request(5, func(r *kmsg.ApiVersionsRequest) { r.NodeID, r.ClusterID = node, cluster })
 			}
 		}
@@ -221,10 +221,10 @@ func quotasPlay(l *lane) {
 		describe(strict, where("user", 0, &user), where("user", 0, &user))
 	}
 	for _, entities := range [][]entity{
-		nil, {{Type: "nonsense", Name: &user}}, {{Type: "", Name: &user}}, {{Type: "user", Name: ptr("")}},
+		nil, {{Type: "nonsense", Name: &user}}, {{Type: "", Name: &user}}, {{Type: "user", Name: new("")}},
 		{{Type: "user", Name: &user}, {Type: "user", Name: &user}},
-		{{Type: "ip", Name: ptr("127.0.0.9")}}, {{Type: "ip", Name: ptr("not an address at all")}},
-		{{Type: "ip", Name: nil}}, {{Type: "ip", Name: ptr("127.0.0.9")}, {Type: "user", Name: &user}},
+		{{Type: "ip", Name: new("127.0.0.9")}}, {{Type: "ip", Name: new("not an address at all")}},
+		{{Type: "ip", Name: nil}}, {{Type: "ip", Name: new("127.0.0.9")}, {Type: "user", Name: &user}},
 	} {
 		for _, o := range []kmsg.AlterClientQuotasRequestEntryOp{
 			op("producer_byte_rate", big, false), op("connection_creation_rate", 1000, false), op("nonsense", 1, false),
@@ -270,8 +270,8 @@ func quotasPlay(l *lane) {
 
 func resourcesPlay(l *lane) {
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
-	addAlter(req, kmsg.ConfigResourceType(16), l.fresh("metrics"), 0, "interval.ms", ptr("60000"))
-	addAlter(req, kmsg.ConfigResourceType(32), l.fresh("group"), 0, "consumer.session.timeout.ms", ptr("50000"))
+	addAlter(req, kmsg.ConfigResourceType(16), l.fresh("metrics"), 0, "interval.ms", new("60000"))
+	addAlter(req, kmsg.ConfigResourceType(32), l.fresh("group"), 0, "consumer.session.timeout.ms", new("50000"))
 	l.do(l.version(44), req)
 	l.createTopic(l.fresh("t"), 1)
 	for _, kinds := range [][]int8{nil, {}, {2}, {4}, {8}, {16}, {32}, {0}, {99}, {-1}, {16, 32}, {4, 99}, {16, 16}} {
@@ -354,7 +354,7 @@ func framesPlay(l *lane) {
 	broken := describeGroups("broken-\xff")
 	l.bytes(5, broken, true, func(int) []byte { return frame(broken, 5, 77, &clientID) }, (*side).raw)
 	// Null, empty, invalid UTF-8 and very long client IDs.
-	for _, id := range []*string{nil, ptr(""), ptr("\xff\xfe"), ptr(strings.Repeat("c", 30000))} {
+	for _, id := range []*string{nil, new(""), new("\xff\xfe"), new(strings.Repeat("c", 30000))} {
 		b := frame(kmsg.NewPtrApiVersionsRequest(), 0, 77, id)
 		l.bytes(0, req, false, func(int) []byte { return append([]byte{}, b...) }, (*side).raw)
 		m := kmsg.NewPtrMetadataRequest()

@@ -87,8 +87,8 @@ func joinPlay(l *lane) {
 	}
 	// Wrong protocol names in sync.
 	for _, p := range [][2]*string{
-		{ptr("other"), ptr("range")}, {ptr("consumer"), ptr("other")}, {nil, nil}, {ptr(""), ptr("")},
-		{nil, ptr("range")},
+		{new("other"), new("range")}, {new("consumer"), new("other")}, {nil, nil}, {new(""), new("")},
+		{nil, new("range")},
 	} {
 		req := syncRequest(m, false)
 		req.ProtocolType, req.Protocol = p[0], p[1]
@@ -160,7 +160,7 @@ func joinPlay(l *lane) {
 	}
 	// A pending member that joins as a static member.
 	confused := l.fresh("confused")
-	for _, instance := range []*string{nil, ptr("static"), nil} {
+	for _, instance := range []*string{nil, new("static"), nil} {
 		req := joinRequest(confused, member(confused), 0)
 		if instance == nil {
 			req.MemberID = ""
@@ -269,22 +269,22 @@ func staticPlay(l *lane) {
 	join(first, "", "one", nil)
 	m := &membership{group: group, symbol: first, generation: 1}
 	sync := syncRequest(m, true)
-	sync.InstanceID = ptr("one")
+	sync.InstanceID = new("one")
 	l.do(l.version(14, 3), sync)
 	l.do(l.version(15, 4), describeGroups(group))
-	l.do(l.version(12, 3), heartbeat(group, member(first), 1, ptr("one")))
-	l.do(l.version(12, 3), heartbeat(group, member(first), 1, ptr("two")))
-	l.do(l.version(12, 3), heartbeat(group, "nobody", 1, ptr("one")))
-	l.do(l.version(12, 3), heartbeat(group, member(first), 2, ptr("one")))
+	l.do(l.version(12, 3), heartbeat(group, member(first), 1, new("one")))
+	l.do(l.version(12, 3), heartbeat(group, member(first), 1, new("two")))
+	l.do(l.version(12, 3), heartbeat(group, "nobody", 1, new("one")))
+	l.do(l.version(12, 3), heartbeat(group, member(first), 2, new("one")))
 	// The same instance comes back without its member id: a new id, the same generation, no rebalance.
 	second := l.fresh("m")
 	join(second, "", "one", nil)
-	l.do(l.version(12, 3), heartbeat(group, member(first), 1, ptr("one")))
+	l.do(l.version(12, 3), heartbeat(group, member(first), 1, new("one")))
 	l.do(l.version(12), heartbeat(group, member(first), 1, nil))
-	l.do(l.version(12, 3), heartbeat(group, member(second), 1, ptr("one")))
+	l.do(l.version(12, 3), heartbeat(group, member(second), 1, new("one")))
 	l.do(l.version(15, 4), describeGroups(group))
 	fenced := commitRequest(group, "no-such-topic", 0, 1)
-	fenced.Generation, fenced.MemberID, fenced.InstanceID = 1, member(first), ptr("one")
+	fenced.Generation, fenced.MemberID, fenced.InstanceID = 1, member(first), new("one")
 	l.do(l.version(8, 7), fenced)
 	join(l.fresh("m"), member(first), "one", nil)
 	join(l.fresh("m"), "nobody", "two", nil)
@@ -308,7 +308,7 @@ func staticPlay(l *lane) {
 		req := kmsg.NewPtrLeaveGroupRequest()
 		req.Group = group
 		one := kmsg.NewLeaveGroupRequestMember()
-		one.MemberID, one.InstanceID, one.Reason = ids[0], &ids[1], ptr("reason")
+		one.MemberID, one.InstanceID, one.Reason = ids[0], &ids[1], new("reason")
 		req.Members = append(req.Members, one)
 		l.do(l.version(13, 3), req)
 	}
@@ -375,7 +375,7 @@ func offsetsPlay(l *lane) {
 	for _, size := range []int{0, 1, 4095, 4096, 4097, 30000} {
 		commit(l.version(8), func(r *kmsg.OffsetCommitRequest) {
 			addCommit(r, topic, 2, int64(size))
-			r.Topics[0].Partitions[0].Metadata = ptr(strings.Repeat("m", size))
+			r.Topics[0].Partitions[0].Metadata = new(strings.Repeat("m", size))
 			addCommit(r, other, 0, 3)
 		})
 	}
@@ -407,7 +407,7 @@ func offsetsPlay(l *lane) {
 	commit(l.version(8), func(r *kmsg.OffsetCommitRequest) { addCommit(r, topic, 0, 14); r.MemberID = "nobody" })
 	commit(l.version(8, 7), func(r *kmsg.OffsetCommitRequest) {
 		addCommit(r, topic, 0, 14)
-		r.InstanceID = ptr("nobody")
+		r.InstanceID = new("nobody")
 	})
 	for _, name := range []string{"", l.fresh("sp ace"), l.fresh(strings.Repeat("g", 300))} {
 		commit(l.version(8), func(r *kmsg.OffsetCommitRequest) { addCommit(r, topic, 0, 14); r.Group = name })
@@ -421,7 +421,7 @@ func offsetsPlay(l *lane) {
 		for _, epoch := range []int32{0, 1, -2} {
 			req := kmsg.NewPtrOffsetFetchRequest()
 			one := kmsg.NewOffsetFetchRequestGroup()
-			one.Group, one.MemberID, one.MemberEpoch = group, ptr("nobody"), epoch
+			one.Group, one.MemberID, one.MemberEpoch = group, new("nobody"), epoch
 			gt := kmsg.NewOffsetFetchRequestGroupTopic()
 			gt.Topic, gt.TopicID, gt.Partitions = topic, topicID(topic), []int32{0}
 			one.Topics = append(one.Topics, gt)

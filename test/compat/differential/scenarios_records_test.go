@@ -60,7 +60,7 @@ func producePlay(l *lane) {
 	l.quiet(l.version(0, 3), produceRequest(0, topic, 0, bad))
 	l.quiet(l.version(0, 3, 12), produceRequest(0, "bad name", 0, plain(1, stamp)))
 	l.quiet(l.version(0, 3), produceRequest(0, topic, 7, plain(1, stamp)))
-	for v := int16(0); v < 3; v++ {
+	for v := range int16(3) {
 		l.do(v, produceRequest(-1, topic, 0, plain(1, stamp)))
 		l.quiet(v, produceRequest(0, topic, 0, plain(1, stamp)))
 	}
@@ -192,13 +192,13 @@ func producePlay(l *lane) {
 	l.do(l.version(0, 3), req)
 	// Transactions that were never started.
 	req = produceRequest(-1, wide, 0, plain(1, stamp))
-	req.TransactionID = ptr("nobody")
+	req.TransactionID = new("nobody")
 	l.do(l.version(0, 3), req)
 	req = produceRequest(-1, wide, 0, batch(record.BuilderOptions{
 		Transactional: true, Producer: &record.Producer{ID: 4000, Epoch: 0, BaseSequence: 0},
 	}, some(2, stamp)...))
 	l.do(l.version(0, 3), req)
-	req.TransactionID = ptr("nobody")
+	req.TransactionID = new("nobody")
 	l.do(l.version(0, 3), req)
 	req = produceRequest(1, wide, 0, plain(1, stamp))
 	req.TimeoutMillis = -1
@@ -323,7 +323,7 @@ func idempotencePlay(l *lane) {
 	for _, timeout := range []int32{0, -1, 1 << 30} {
 		initID(func(req *kmsg.InitProducerIDRequest) { req.TransactionTimeoutMillis = timeout })
 	}
-	initID(func(req *kmsg.InitProducerIDRequest) { req.TransactionalID = ptr("") })
+	initID(func(req *kmsg.InitProducerIDRequest) { req.TransactionalID = new("") })
 }
 
 func fetchPlay(l *lane) {

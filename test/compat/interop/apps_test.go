@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -98,10 +99,8 @@ func (a *app) awaitOutput(ctx context.Context, line string) error {
 	return eventually(ctx, func() error {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		for _, l := range a.lines {
-			if l == line {
-				return nil
-			}
+		if slices.Contains(a.lines, line) {
+			return nil
 		}
 		return fmt.Errorf("%s has not said %s", a.name, line)
 	})

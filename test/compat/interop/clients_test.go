@@ -617,7 +617,7 @@ func (s *suite) rebalance(ctx context.Context, c client, protocol string) error 
 			if err != nil {
 				return err
 			}
-			for wait := 0; wait < 10; wait++ {
+			for range 10 {
 				ok, err := done(value)
 				if err != nil {
 					return err

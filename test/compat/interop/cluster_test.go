@@ -123,7 +123,7 @@ func TestClusterTools(t *testing.T) {
 			fmt.Sprintf("--topic trio --from-beginning --max-messages %d --timeout-ms 20000", produced))...)
 	seen := map[string]bool{}
 	lines := 0
-	for _, line := range strings.Split(strings.TrimSpace(out), "\n") {
+	for line := range strings.SplitSeq(strings.TrimSpace(out), "\n") {
 		if strings.HasPrefix(line, "record ") {
 			seen[line] = true
 			lines++

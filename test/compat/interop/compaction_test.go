@@ -97,7 +97,7 @@ func (s *step) request(topic string, partition int32) kmsg.Request {
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks, req.TimeoutMillis = -1, 10000
 	if s.transactional {
-		req.TransactionID = kmsg.StringPtr("made-up")
+		req.TransactionID = new("made-up")
 	}
 	req.Topics = []kmsg.ProduceRequestTopic{
 		{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: s.batch}}},
@@ -124,9 +124,9 @@ func compacted(ctx context.Context, t *testing.T, addr, data string, start int64
 	}
 	defer client.Close()
 	admin := kadm.NewClient(client)
-	settings := map[string]*string{"internal.segment.bytes": kadm.StringPtr("3000"),
-		"cleanup.policy": kadm.StringPtr("delete"), "retention.ms": kadm.StringPtr("-1"),
-		"min.cleanable.dirty.ratio": kadm.StringPtr("0.001"), "index.interval.bytes": kadm.StringPtr("200")}
+	settings := map[string]*string{"internal.segment.bytes": new("3000"),
+		"cleanup.policy": new("delete"), "retention.ms": new("-1"),
+		"min.cleanable.dirty.ratio": new("0.001"), "index.interval.bytes": new("200")}
 	if _, err := admin.CreateTopic(ctx, workloads, 1, settings, topic); err != nil {
 		t.Fatal(err)
 	}
@@ -149,7 +149,7 @@ func compacted(ctx context.Context, t *testing.T, addr, data string, start int64
 		}
 	}
 	if _, err := admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{
-		{Op: kadm.SetConfig, Name: "cleanup.policy", Value: kadm.StringPtr("compact")},
+		{Op: kadm.SetConfig, Name: "cleanup.policy", Value: new("compact")},
 	}, topic); err != nil {
 		t.Fatal(err)
 	}

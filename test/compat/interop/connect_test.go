@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -73,9 +74,7 @@ func (f *fileCopy) worker(addr string, more map[string]string) map[string]string
 		"offset.flush.interval.ms": "500",
 		"listeners":                fmt.Sprintf("http://127.0.0.1:%d", f.port),
 	}
-	for k, v := range more {
-		settings[k] = v
-	}
+	maps.Copy(settings, more)
 	return settings
 }
 

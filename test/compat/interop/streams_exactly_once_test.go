@@ -49,7 +49,7 @@ func TestStreamsExactlyOnce(t *testing.T) {
 		for range lines {
 			text := fmt.Sprintf("line%d word%d word%d", written, written%7, written%30)
 			written++
-			for _, w := range strings.Fields(text) {
+			for w := range strings.FieldsSeq(text) {
 				words[w]++
 			}
 			loud[strings.ToUpper(text)]++

@@ -227,7 +227,7 @@ func (c *threeNodes) do(ctx context.Context, files map[string]string, steps []to
 			return fmt.Errorf("before %s: %w", s.name, err)
 		}
 		var args []string
-		for _, word := range strings.Fields(s.args) {
+		for word := range strings.FieldsSeq(s.args) {
 			word = strings.NewReplacer("BOOTSTRAP", c.bootstrap(), "CONTROLLERS",
 				strings.Join(controllers, ",")).Replace(word)
 			if path, ok := files[word]; ok {

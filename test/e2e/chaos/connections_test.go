@@ -102,7 +102,7 @@ func beActive(addr string, i int, stop *atomic.Bool) (answers int64, err error) 
 		case 0:
 			req := kmsg.NewPtrMetadataRequest()
 			req.Version = 12
-			req.Topics = []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr("probe")}}
+			req.Topics = []kmsg.MetadataRequestTopic{{Topic: new("probe")}}
 			_, err = c.Request(req)
 		case 1:
 			_, err = c.Request(listEnd("probe"))

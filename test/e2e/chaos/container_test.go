@@ -194,7 +194,7 @@ func newMachine(t *testing.T, w *network, h int, names []string) *container {
 	c.args = []string{"/lib/systemd/systemd"}
 	c.env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "container=runc", "SYSTEMD_UNIT_PATH=/etc/systemd/system:/units",
 		"SYSTEMD_GENERATOR_PATH=/none"}
-	for _, name := range strings.Fields(
+	for name := range strings.FieldsSeq(
 		"CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD SETGID SETPCAP SETUID SYS_ADMIN SYS_CHROOT SYS_PTRACE") {
 		c.capabilities = append(c.capabilities, "CAP_"+name)
 	}

@@ -192,7 +192,7 @@ func floodTopics(n *node, turn int64) error {
 	req.Version, req.AllowAutoTopicCreation = 7, true
 	for i := range 10 {
 		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{
-			Topic: kmsg.StringPtr(fmt.Sprintf("made-%d-%d", turn, i)),
+			Topic: new(fmt.Sprintf("made-%d-%d", turn, i)),
 		})
 	}
 	_, err := n.request(req)

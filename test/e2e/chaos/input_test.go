@@ -72,13 +72,11 @@ func TestMemoryUnderBadInput(t *testing.T) {
 			by := startBystander(n)
 			var wg sync.WaitGroup
 			for i := range attack.conns {
-				wg.Add(1)
-				go func() {
-					defer wg.Done()
+				wg.Go(func() {
 					if err := attack.send(i); err != nil {
 						t.Errorf("connection %d: %v", i, err)
 					}
-				}()
+				})
 			}
 			wg.Wait()
 			served, worst, err := by.stop()
@@ -118,8 +116,7 @@ func (n *node) sendRaw(frames ...[]byte) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil
 	}
-	var reset *net.OpError
-	if errors.As(err, &reset) {
+	if _, ok := errors.AsType[*net.OpError](err); ok {
 		return nil
 	}
 	return err

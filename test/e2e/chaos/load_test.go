@@ -113,11 +113,9 @@ func (o *load) startGroups(n *node, topics []string) {
 }
 
 func (o *load) goes(f func()) {
-	o.wg.Add(1)
-	go func() {
-		defer o.wg.Done()
+	o.wg.Go(func() {
 		f()
-	}()
+	})
 }
 
 // produce writes six records per interval until stopped, then waits for outstanding responses.

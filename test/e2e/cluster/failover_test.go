@@ -38,7 +38,7 @@ func TestPartitionIsLeaderlessWhileItsOnlyReplicaIsAway(t *testing.T) {
 	}
 	shown := func() kmsg.MetadataResponseTopicPartition {
 		req := kmsg.NewPtrMetadataRequest()
-		req.Topics = []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr("only")}}
+		req.Topics = []kmsg.MetadataRequestTopic{{Topic: new("only")}}
 		resp := harness.Request[*kmsg.MetadataResponse](t, tr.nodes[1], "PLAINTEXT", req)
 		if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
 			return kmsg.MetadataResponseTopicPartition{Leader: -2}
@@ -73,7 +73,7 @@ func TestVoterChangesReturnTheErrorsOfKafka(t *testing.T) {
 	dir := kafka.NewUUID(bytes.NewReader(bytes.Repeat([]byte{7}, 16)))
 	add := func(change func(*kmsg.AddRaftVoterRequest)) *kmsg.AddRaftVoterRequest {
 		req := kmsg.NewPtrAddRaftVoterRequest()
-		req.ClusterID, req.VoterID, req.VoterDirectoryID, req.TimeoutMillis = kmsg.StringPtr("trio"), 9, dir, 1000
+		req.ClusterID, req.VoterID, req.VoterDirectoryID, req.TimeoutMillis = new("trio"), 9, dir, 1000
 		req.Listeners = []kmsg.AddRaftVoterRequestListener{{Name: "CONTROLLER", Host: "127.0.0.1", Port: 1}}
 		change(req)
 		return req
@@ -115,7 +115,7 @@ func TestVoterChangesReturnTheErrorsOfKafka(t *testing.T) {
 		req  kmsg.Request
 		code int16
 	}{
-		{"add, another cluster", add(func(r *kmsg.AddRaftVoterRequest) { r.ClusterID = kmsg.StringPtr("other") }), 104},
+		{"add, another cluster", add(func(r *kmsg.AddRaftVoterRequest) { r.ClusterID = new("other") }), 104},
 		{"add, no id", add(func(r *kmsg.AddRaftVoterRequest) { r.VoterID = -1 }), 42},
 		{"add, no directory", add(func(r *kmsg.AddRaftVoterRequest) { r.VoterDirectoryID = [16]byte{} }), 42},
 		{"add, no place", add(func(r *kmsg.AddRaftVoterRequest) { r.Listeners = nil }), 42},

@@ -100,7 +100,7 @@ func TestIncrementalAlterConfigsRejectsInvalidChanges(t *testing.T) {
 		},
 		"other broker": {altered{ofBroker, "77", []alteration{set("log.cleaner.threads", "2")}}, 42},
 		"no broker id": {altered{ofBroker, "x", []alteration{set("log.cleaner.threads", "2")}}, 42},
-		"unknown op":   {altered{ofTopic, tp.name, []alteration{{"retention.ms", 9, kmsg.StringPtr("1")}}}, 42},
+		"unknown op":   {altered{ofTopic, tp.name, []alteration{{"retention.ms", 9, new("1")}}}, 42},
 		"unknown type": {altered{77, "x", []alteration{set("retention.ms", "1")}}, 42},
 	} {
 		good := altered{ofTopic, tp.name + "-also", []alteration{set("retention.ms", "123456")}}

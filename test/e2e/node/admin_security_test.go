@@ -142,7 +142,7 @@ func TestTokenRequestsAreRejectedOnAPlainListener(t *testing.T) {
 	for name, c := range map[string]*client{"broker": n.dial(t), "controller": n.controller(t)} {
 		create := kmsg.NewPtrCreateDelegationTokenRequest()
 		create.OwnerPrincipalType, create.OwnerPrincipalName, create.MaxLifetimeMillis =
-			kmsg.StringPtr("User"), kmsg.StringPtr("bob"), -1
+			new("User"), new("bob"), -1
 		if got := do[*kmsg.CreateDelegationTokenResponse](c, 3, create); got.ErrorCode != 64 ||
 			got.PrincipalName != "bob" || got.TokenRequesterPrincipalName != "ANONYMOUS" || got.ExpiryTimestamp != -1 {
 			t.Errorf("%s: create: %+v", name, got)

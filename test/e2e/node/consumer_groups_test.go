@@ -102,7 +102,7 @@ func TestMalformedHeartbeatsAreRejected(t *testing.T) {
 		t.Errorf("v0 without a member id: %+v", made)
 	}
 	odd := consumerJoin(group, "odd", tp.name)
-	odd.ServerAssignor = kmsg.StringPtr("odd")
+	odd.ServerAssignor = new("odd")
 	if resp := c.beat(1, odd); resp.ErrorCode != 112 {
 		t.Errorf("an unknown assignor: %+v", resp)
 	}
@@ -120,9 +120,9 @@ func TestOffsetFetchValidatesTheMember(t *testing.T) {
 		epoch  int32
 		want   int16
 	}{
-		"its epoch": {kmsg.StringPtr("m"), epoch, 0}, "another": {kmsg.StringPtr("m"), epoch + 1, 113},
-		"the last": {kmsg.StringPtr("m"), epoch - 1, 113},
-		"unknown":  {kmsg.StringPtr("x"), epoch, 25}, "none": {nil, -1, 0},
+		"its epoch": {new("m"), epoch, 0}, "another": {new("m"), epoch + 1, 113},
+		"the last": {new("m"), epoch - 1, 113},
+		"unknown":  {new("x"), epoch, 25}, "none": {nil, -1, 0},
 	} {
 		req := kmsg.NewPtrOffsetFetchRequest()
 		one := kmsg.NewOffsetFetchRequestGroup()

@@ -244,7 +244,7 @@ func TestForeign_data_directories(t *testing.T) {
 			before := snapshotOf(t, n.Dir)
 			output, status := attempt(t, n.Dir, test.set...)
 			var last string
-			for _, line := range strings.Split(output, "\n") {
+			for line := range strings.SplitSeq(output, "\n") {
 				if strings.HasPrefix(line, "stele: ") {
 					last += line
 				}

@@ -317,8 +317,8 @@ func TestSyncMustNameTheProtocol(t *testing.T) {
 	for name, change := range map[string]func(*kmsg.SyncGroupRequest){
 		"no type":       func(r *kmsg.SyncGroupRequest) { r.ProtocolType = nil },
 		"no name":       func(r *kmsg.SyncGroupRequest) { r.Protocol = nil },
-		"another name":  func(r *kmsg.SyncGroupRequest) { r.Protocol = kmsg.StringPtr("sticky") },
-		"another type":  func(r *kmsg.SyncGroupRequest) { r.ProtocolType = kmsg.StringPtr("connect") },
+		"another name":  func(r *kmsg.SyncGroupRequest) { r.Protocol = new("sticky") },
+		"another type":  func(r *kmsg.SyncGroupRequest) { r.ProtocolType = new("connect") },
 		"empty group 5": func(r *kmsg.SyncGroupRequest) { r.Group, r.Protocol = "", nil },
 	} {
 		req := syncRequest(5, group, ids[0], generation)

@@ -127,7 +127,7 @@ func TestRebootstrapRequired(t *testing.T) {
 			cluster *string
 			node    int32
 		}{
-			"other-cluster":   {kmsg.StringPtr("another"), 1},
+			"other-cluster":   {new("another"), 1},
 			"other-node":      {&cluster, 7},
 			"right-node":      {&cluster, 1},
 			"node-no-cluster": {nil, 1},

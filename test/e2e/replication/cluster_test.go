@@ -91,7 +91,7 @@ func (n *node) metric(series string) string {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	for _, line := range strings.Split(string(text), "\n") {
+	for line := range strings.SplitSeq(string(text), "\n") {
 		if value, ok := strings.CutPrefix(line, series+" "); ok {
 			return value
 		}

@@ -16,7 +16,7 @@ func TestPartitionIsLeaderlessUntilItsOnlyReplicaReturns(t *testing.T) {
 	ask := func() kmsg.MetadataResponseTopicPartition {
 		req := kmsg.NewPtrMetadataRequest()
 		topic := kmsg.NewMetadataRequestTopic()
-		topic.Topic = kmsg.StringPtr("alone")
+		topic.Topic = new("alone")
 		req.Topics = append(req.Topics, topic)
 		resp := must[*kmsg.MetadataResponse](c, 1, req)
 		if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {

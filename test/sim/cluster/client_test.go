@@ -142,7 +142,7 @@ func (c *client) refresh(ctx context.Context) error {
 	req := kmsg.NewPtrMetadataRequest()
 	for _, k := range c.w.allKinds() {
 		t := kmsg.NewMetadataRequestTopic()
-		t.Topic = kmsg.StringPtr(k.name)
+		t.Topic = new(k.name)
 		req.Topics = append(req.Topics, t)
 	}
 	resp, err := c.request(ctx, c.anyNode(), 3*time.Second, req)

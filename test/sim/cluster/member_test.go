@@ -90,7 +90,7 @@ func (m *member) join(ctx context.Context) bool {
 	m.id, m.generation = r.MemberID, r.Generation
 	sync := kmsg.NewPtrSyncGroupRequest()
 	sync.Group, sync.Generation, sync.MemberID = m.group, m.generation, m.id
-	sync.ProtocolType, sync.Protocol = kmsg.StringPtr("consumer"), kmsg.StringPtr("turns")
+	sync.ProtocolType, sync.Protocol = new("consumer"), new("turns")
 	if r.LeaderID == m.id {
 		for i, other := range r.Members {
 			a := kmsg.NewSyncGroupRequestGroupAssignment()

@@ -287,9 +287,7 @@ type pool struct {
 func newPool() *pool {
 	p := &pool{work: make(chan func() error, 64)}
 	for range runtime.GOMAXPROCS(0) {
-		p.wg.Add(1)
-		go func() {
-			defer p.wg.Done()
+		p.wg.Go(func() {
 			for f := range p.work {
 				if err := f(); err != nil {
 					p.mu.Lock()
@@ -297,7 +295,7 @@ func newPool() *pool {
 					p.mu.Unlock()
 				}
 			}
-		}()
+		})
 	}
 	return p
 }

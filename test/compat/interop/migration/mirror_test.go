@@ -355,7 +355,7 @@ func (m *move) compareTopic(topic string, source, destination []string) {
 func (m *move) awaitWordCounts(addrs []string) {
 	want := map[string]int{}
 	for line := range m.lines {
-		for _, word := range strings.Fields(line) {
+		for word := range strings.FieldsSeq(line) {
 			want[word]++
 		}
 	}

@@ -113,12 +113,12 @@ func recordAPI(ctx context.Context, dir, out string) error {
 		}
 		for name, change := range map[string]func(*kmsg.ApiVersionsRequest){
 			"empty-name":    func(r *kmsg.ApiVersionsRequest) { r.ClientSoftwareName = "" },
-			"other-cluster": func(r *kmsg.ApiVersionsRequest) { r.ClusterID, r.NodeID = kmsg.StringPtr("other"), 1 },
+			"other-cluster": func(r *kmsg.ApiVersionsRequest) { r.ClusterID, r.NodeID = new("other"), 1 },
 			"other-node": func(r *kmsg.ApiVersionsRequest) {
-				r.ClusterID, r.NodeID = kmsg.StringPtr(clusterID), 7
+				r.ClusterID, r.NodeID = new(clusterID), 7
 			},
 			"right-node": func(r *kmsg.ApiVersionsRequest) {
-				r.ClusterID, r.NodeID = kmsg.StringPtr(clusterID), 1
+				r.ClusterID, r.NodeID = new(clusterID), 1
 			},
 			"node-no-cluster": func(r *kmsg.ApiVersionsRequest) { r.NodeID = 1 },
 		} {
@@ -158,7 +158,7 @@ func recordAPI(ctx context.Context, dir, out string) error {
 		r := kmsg.NewPtrMetadataRequest()
 		for _, t := range topics {
 			topic := kmsg.NewMetadataRequestTopic()
-			topic.Topic = kmsg.StringPtr(t)
+			topic.Topic = new(t)
 			r.Topics = append(r.Topics, topic)
 		}
 		return r
