@@ -3,8 +3,10 @@ package cli
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -48,6 +50,21 @@ func TestApplicationsWaitUntilAnEmptyClusterIsRestored(t *testing.T) {
 	n.expect("backup restore --all --yes", 0)
 	n.must(<-written)
 	n.expectCommitted("orders", "a b c")
+}
+
+// A question about a group creates the offsets topic. Its leader must not take the lost cluster for a second writer, because
+// the advice for that conflict is to give the store to the empty cluster.
+func TestLookingAtAnEmptyClusterCausesNoConflictWithItsBackup(t *testing.T) {
+	t.Parallel()
+	n := startAfterDiskLoss(t)
+	_, err := kadm.NewClient(n.client()).FetchOffsets(t.Context(), "billing")
+	n.must(err)
+	n.expect("backup restore --all --yes", 0)
+	n.expectCommitted("orders", "a b")
+	n.await("events --output json", 0, "applications-waiting", "topic-restored")
+	if events := n.expect("events --output json", 0); strings.Contains(events, "second-writer") {
+		t.Errorf("want no conflict with the store, got these events:\n%s", events)
+	}
 }
 
 func TestAnOperatorCanStartWithoutTheBackup(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
@@ -63,7 +64,8 @@ func (b *brokerPart) openTier() error {
 		Settings: func(image *metadata.Image) tier.Settings {
 			return lifecycle.TierSettings(image, b.config, b.id)
 		},
-		Active: b.sessionCurrent,
+		// Partitions get their leaders before serveClients has looked whether the store has the backup of a lost cluster.
+		Active: func() bool { return chans.IsClosed(b.serving) && b.sessionCurrent() },
 		Now:    b.agreedTime, Logger: b.logger, Ledger: b.ledger,
 		Identity: func() tier.Identity { return b.tierIdentity(started) },
 	})

@@ -33,8 +33,13 @@ func (m *Manager) WhyApplicationsWait(img *metadata.Image) string {
 	if img.ClusterState().Restoring {
 		return waitForRestoreEnd
 	}
+	return m.whyEmptyClusterWaits(img)
+}
+
+// whyEmptyClusterWaits is WhyApplicationsWait until a restore begins. From then on it returns "".
+func (m *Manager) whyEmptyClusterWaits(img *metadata.Image) string {
 	reason := m.emptyClusterWait.Load()
-	if reason == nil {
+	if reason == nil || img.ClusterState().Restoring {
 		return ""
 	}
 	if !mayHaveLostItsDisks(img) {

@@ -62,6 +62,7 @@ type Options struct {
 	// Settings returns the settings in a metadata image.
 	Settings func(*metadata.Image) Settings
 	// Active reports whether the broker is unfenced and its metadata is current. Otherwise it writes nothing remotely.
+	// It must be false until LookForBackup has returned.
 	Active func() bool
 	// Identity returns this process. It is called only while the broker is active.
 	Identity func() Identity
@@ -251,13 +252,18 @@ var (
 	ErrFenced = errors.New("the remote log has a newer owner")
 )
 
-// writable returns nil if this broker may write to the store: it is active, the store has passed the probe, and no
-// other cluster is known to write there.
+// writable returns nil if this broker may write to the store: it is active, its cluster does not wait for a restore,
+// the store has passed the probe, and no other cluster is known to write there.
 func (m *Manager) writable(ctx context.Context) error {
 	if m.o.ReadOnly {
 		return errReadOnly
 	}
 	if !m.o.Active() {
+		return errInactive
+	}
+	// A command that asks about a group makes even an empty cluster create the offsets topic. Its leader would find the lost
+	// cluster's writers in the store, and advise the operator to take the store over instead of restoring from it.
+	if m.whyEmptyClusterWaits(m.image.Load()) != "" {
 		return errInactive
 	}
 	if err := m.awaitProbe(ctx); err != nil {
