@@ -30,10 +30,6 @@ var securityDifferences = map[string]string{
 	"SASL_PLAINTEXT: SCRAM, user as token":        handshakeOK + "continue; " + authenticationFailed,
 	"SASL_PLAINTEXT: SCRAM, user of another SHA":  handshakeOK + "continue; " + authenticationFailed,
 	"SASL_SSL: renewal with another mechanism":    handshakeOK + "session of 20m0s; " + handshakeOK + authenticationFailed,
-	"principal on SSL: BMP string":                `User:"CN=Jü日"; served`,
-	"principal on SSL: T61 string":                `User:"CN=Jürgen"; served`,
-	"principal on RULES: BMP string":              `User:"[CN=Jü日][]"; served`,
-	"principal on RULES: T61 string":              `User:"[CN=Jürgen][]"; served`,
 }
 
 // Parts of transcripts.

@@ -105,8 +105,10 @@ cluster_id() {
 	echo "S$(head -c 16 /dev/urandom | base64 | tr '+/' '-_' | cut -c2-21)A"
 }
 
-# logged supplies java's logging options for a level, and KAFKA_OPTS.
+# logged supplies java's logging options for a level, and KAFKA_OPTS. Kafka loads native codecs and uses sun.misc.Unsafe.
+# Unless both are allowed, Java prints warnings, which the tests would take for complaints of a tool.
 logged() {
+	echo "--enable-native-access=ALL-UNNAMED --sun-misc-unsafe-memory-access=allow"
 	echo "-Dlog4j2.configurationFile=file:$here/log4j2.properties -Dstele.reference.level=$1 ${KAFKA_OPTS:-}"
 }
 
