@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	idleMost  = 60 << 20  // RSS limit of an idle node
+	idleMost  = 64 << 20  // RSS limit of an idle node; about four fifths of its RSS are pages of the binary
 	aboveIdle = 128 << 20 // RSS growth allowed under bad input
 )
 
