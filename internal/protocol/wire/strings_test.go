@@ -34,6 +34,32 @@ func TestALongErrorMessageIsTruncatedSoThatTheResponseCanBeDecoded(t *testing.T)
 	}
 }
 
+func TestShareFetchTruncatesLongErrorMessagesToo(t *testing.T) {
+	t.Parallel()
+	long := new(strings.Repeat("x", kafka.MaxStringBytes+1))
+	partitions := []kmsg.ShareFetchResponseTopicPartition{{ErrorMessage: long, AcknowledgeErrorMessage: long}}
+	resp := ShareFetchResponse{
+		Version: 1, ErrorMessage: long, Topics: []kmsg.ShareFetchResponseTopic{{Partitions: partitions}},
+		Ranges: make([]FileRange, 1),
+	}
+	frame, err := resp.Append(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer frame.Release()
+	const headerBytes = FrameSizeBytes + 5 // the correlation ID, and no tagged fields
+	got := &kmsg.ShareFetchResponse{Version: 1}
+	if err := got.ReadFrom(frame.List[0].Bytes[headerBytes:]); err != nil {
+		t.Fatalf("want a response that can be decoded, got %v", err)
+	}
+	p := got.Topics[0].Partitions[0]
+	for i, message := range []*string{got.ErrorMessage, p.ErrorMessage, p.AcknowledgeErrorMessage} {
+		if message == nil || len(*message) != kafka.MaxStringBytes {
+			t.Errorf("message %d: want its first %d bytes", i, kafka.MaxStringBytes)
+		}
+	}
+}
+
 func TestAnyOtherLongStringIsAnErrorAndAppendsNothing(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", kafka.MaxStringBytes+1)

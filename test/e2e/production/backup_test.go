@@ -29,6 +29,12 @@ func TestRestoreOnNewMachines(t *testing.T) {
 				c.Boot(host)
 			}
 			c.Sh("for n in 1 2 3; do production/node-$n/install.sh node$n; done")
+			// An operator looks around first. The question about a group makes the empty cluster create the offsets topic.
+			c.MustFail("stele group describe bank", "bank")
+			advice, _ := c.Try("stele doctor") // fails because applications wait
+			if !strings.Contains(advice, "backup restore --all") || strings.Contains(advice, "backup resolve") {
+				c.Errorf("doctor printed:\n%s\nwant the advice to restore, and not to take over the store", advice)
+			}
 			out := c.Follow("backup.md", "Restore the cluster")
 			if strings.Contains(out, "may be wrong") || strings.Contains(out, "not the state of one instant") {
 				c.Error("the restore has doubts, want an exact restore")
