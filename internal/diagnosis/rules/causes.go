@@ -52,6 +52,8 @@ var causations = []causation{
 	{[]string{AddressUnreachable}, []string{UnderMinISR, UnderReplicated, BrokerDemoted}, cutsOffFollowers},
 	// The store still belongs to the lost cluster, and disconnected clients keep trying.
 	{[]string{ApplicationsWaiting}, []string{SecondWriter, BackupOverdue, ClientsStranded}, always},
+	// The users come back with the restore. The usual advice would make an operator change passwords that are right.
+	{[]string{ApplicationsWaiting}, []string{ConnectionsFailing}, failsAtLogin},
 	// A leader rejects requests during its download, and its followers begin to copy the records only afterwards.
 	{[]string{RestoreUnfinished}, []string{RequestsFailing, RequestsSlow}, waitsForDownload},
 	{[]string{RestoreUnfinished}, []string{UnderMinISR, UnderReplicated, GroupStalled, GroupFallingBehind}, coversPartitions},
@@ -257,6 +259,11 @@ func failsInHandshake(cause, effect *Finding) bool {
 		isHandshake := y.Cause == activity.HandshakeFailed || y.Cause == activity.CertificateRejected
 		return isHandshake && overlap(cause.Nodes, y.brokers)
 	})
+}
+
+// failsAtLogin holds if the clients get through the TLS handshake, and are then not authenticated.
+func failsAtLogin(_, effect *Finding) bool {
+	return allSymptoms(effect, func(y *Symptom) bool { return y.Error == activity.AuthenticationFailed && y.Cause == "" })
 }
 
 // hostsAll holds if the faulty broker has a replica of each partition of the effect, and leadsAll if it leads each.

@@ -12,6 +12,9 @@ func TestConsequencesAreFoundWithoutAnyMessage(t *testing.T) {
 	rebalancing := Finding{Check: GroupRebalancing, Groups: []string{"g"}, culprits: []string{events.Client("app", "10.0.0.9")}}
 	full := Finding{Check: DiskFull, Nodes: []int32{1}}
 	expired := Finding{Check: CertificateExpiring, Severity: Critical, Nodes: []int32{1}}
+	waiting := Finding{Check: ApplicationsWaiting, Severity: Critical}
+	login := activity.Failure{Error: activity.AuthenticationFailed}
+	handshake := activity.Failure{Error: activity.AuthenticationFailed, Cause: activity.HandshakeFailed}
 	expelled := activity.Failure{Error: "UNKNOWN_MEMBER_ID", Group: "g"}
 	for name, c := range map[string]struct {
 		cause          Finding
@@ -24,6 +27,8 @@ func TestConsequencesAreFoundWithoutAnyMessage(t *testing.T) {
 		"certificate rejected":   {expired, ConnectionsFailing, "", activity.Failure{Cause: activity.CertificateRejected}, true},
 		"handshake failed":       {expired, ConnectionsFailing, "", activity.Failure{Cause: activity.HandshakeFailed}, true},
 		"wrong password":         {expired, ConnectionsFailing, "", activity.Failure{}, false},
+		"login before a restore": {waiting, ConnectionsFailing, "", login, true},
+		"TLS before a restore":   {waiting, ConnectionsFailing, "", handshake, false},
 		"the client that leaves": {rebalancing, RequestsFailing, "app", expelled, true},
 		"another client":         {rebalancing, RequestsFailing, "ap", expelled, false},
 	} {

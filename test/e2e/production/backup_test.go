@@ -32,8 +32,9 @@ func TestRestoreOnNewMachines(t *testing.T) {
 			// An operator looks around first. The question about a group makes the empty cluster create the offsets topic.
 			c.MustFail("stele group describe bank", "bank")
 			advice, _ := c.Try("stele doctor") // fails because applications wait
-			if !strings.Contains(advice, "backup restore --all") || strings.Contains(advice, "backup resolve") {
-				c.Errorf("doctor printed:\n%s\nwant the advice to restore, and not to take over the store", advice)
+			misleads := strings.Contains(advice, "backup resolve") || strings.Contains(advice, "correct the side that is wrong")
+			if misleads || !strings.Contains(advice, "backup restore --all") {
+				c.Errorf("doctor printed:\n%s\nwant the advice to restore, and not to take over the store or change credentials", advice)
 			}
 			out := c.Follow("backup.md", "Restore the cluster")
 			if strings.Contains(out, "may be wrong") || strings.Contains(out, "not the state of one instant") {
