@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -255,8 +256,9 @@ func TestAccessChangesAreAuditedWithoutSecrets(t *testing.T) {
 	var got []string
 	for _, e := range slices.Concat(c.recorded(events.Access)[2:], c.recorded(events.Token)) {
 		harness.Contains(t, e.Cause+e.Actor, "User:alice", "127.0.0.1")
-		delete(e.Details, "expiryTimestamp")
-		details, _ := json.Marshal(e.Details)
+		stable := maps.Clone(e.Details) // the node still reads the original, to write its history
+		delete(stable, "expiryTimestamp")
+		details, _ := json.Marshal(stable)
 		got = append(got, fmt.Sprintf("%s %s", e.Reason, details))
 	}
 	if want := []string{
