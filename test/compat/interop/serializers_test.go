@@ -30,6 +30,7 @@ func TestConfluentSerializers(t *testing.T) {
 	t.Parallel()
 	registry := harness.FreeAddr(t)
 	node := &harness.Server{Dir: t.TempDir(), Settings: []string{keepOldRecords, "schema.registry.listen=" + registry}, Timeout: time.Minute}
+	t.Cleanup(node.Kill)
 	node.Run(t)
 	checkSerializers(t, node.Addr, "http://"+registry)
 }
