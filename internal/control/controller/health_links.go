@@ -14,13 +14,15 @@ import (
 func (o *op) judgeLinks(reporter int32) {
 	// A broker that hangs is fenced after half of this time, and needs no demotion.
 	brokenAfter := 2 * o.c.unresponsiveTimeout()
-	k := o.c.contact(reporter)
-	// A broker that returns from an outage of its own still reports the silence of that time.
-	if o.now.Sub(k.reportingSince) < brokenAfter {
-		return
+	// A broker that returns from an outage still reports the silence of that time, and is still reported for it. Such a
+	// report would demote a healthy broker, or double the healthy period of a broker that was demoted during the outage.
+	hasJustReturned := func(id int32) bool {
+		k := o.c.contacts[id]
+		return k != nil && o.now.Sub(k.reportingSince) < brokenAfter
 	}
-	for _, s := range k.silences {
-		if s.For >= brokenAfter && o.isLinkOfActiveBrokers(reporter, s) {
+	for _, s := range o.c.contact(reporter).silences {
+		mayBeFromOutage := hasJustReturned(reporter) || hasJustReturned(s.Broker)
+		if s.For >= brokenAfter && !mayBeFromOutage && o.isLinkOfActiveBrokers(reporter, s) {
 			o.demoteForLink(o.worseEnd(reporter, s.Broker))
 		}
 	}
