@@ -296,6 +296,27 @@ func TestARevocationThatAFailoverHasMissedIsReportedAndNotUndone(t *testing.T) {
 	p.awaitLogin(p.handOut("shop"), p.east, true)
 }
 
+func TestThePreviewOfFollowingThroughANewLinkChangesNeitherCluster(t *testing.T) {
+	p := startPair(t)
+	p.link()
+	shop := p.handOut("shop")
+	p.produce(shop, "mirrored")
+	p.west.awaitText("consume orders --from earliest --count 1", "mirrored")
+	p.west.expect(0, "mirror promote east --force --keep-all --yes")
+	p.produce(shop, "only in the east")
+	access := func() string { return p.west.run("user list").out + p.west.run("acl list").out }
+	before := access()
+
+	p.east.expect(0, "mirror follow west --standby --dry-run", "make 1 topic here read-only", "1 offset", "Nothing was changed")
+	p.east.expect(2, "mirror follow west --standby", "1 offset", "pass --yes")
+	p.east.expect(1, "mirror follow west --standby --topic other --dry-run", "has promoted no mirror")
+	if after := access(); after != before {
+		t.Errorf("after the previews, the other cluster has the users and ACLs\n%s\nwant them unchanged:\n%s", after, before)
+	}
+	p.east.expect(0, "mirror follow west --standby --yes", "mirrors 1 topic again", "orders-0: offset 1")
+	p.east.awaitText("mirror status west", "has caught up")
+}
+
 func TestAPrimaryThatWasRebuiltEmptyFollowsAndTakesOverAgain(t *testing.T) {
 	p := startPairOf(t, pairFile, true)
 	p.link()

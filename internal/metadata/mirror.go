@@ -74,6 +74,20 @@ func MirrorPattern(pattern string) (*regexp.Regexp, error) {
 	return regexp.Compile("^(?:" + pattern + ")$")
 }
 
+// MirrorTopicFilter returns a function that reports whether a link with this pattern for topics selects a name. It fails
+// like MirrorPattern. The caller must leave out the source's internal topics.
+func MirrorTopicFilter(pattern string) (selects func(topic string) bool, _ error) {
+	if pattern == "" {
+		// Managed services keep their own topics under such names, without marking them as internal.
+		return func(topic string) bool { return !strings.HasPrefix(topic, "__") }, nil
+	}
+	compiled, err := MirrorPattern(pattern)
+	if err != nil {
+		return nil, err
+	}
+	return compiled.MatchString, nil
+}
+
 // Owns reports whether a topic belongs to the link, and not to an earlier one of this name to another cluster. t may be
 // nil.
 func (l *MirrorLink) Owns(t *MirroredTopic) bool {

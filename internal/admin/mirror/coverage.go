@@ -95,7 +95,7 @@ func (p *promotion) findUncoveredTopics(ctx context.Context, c *MirrorComparison
 	if !p.isWholeLink() {
 		return nil
 	}
-	pattern, patternErr := metadata.MirrorPattern(p.link.Topics)
+	selects, patternErr := metadata.MirrorTopicFilter(p.link.Topics)
 	listed, err := admin.RequestMetadata(ctx, admin.ViaBootstrap(p.source.client))
 	if err = cmp.Or(patternErr, err); err != nil {
 		return err
@@ -114,8 +114,7 @@ func (p *promotion) findUncoveredTopics(ctx context.Context, c *MirrorComparison
 			continue
 		}
 		name := *t.Topic
-		isSkippedByDefault := p.link.Topics == "" && strings.HasPrefix(name, "__")
-		if pattern.MatchString(name) && !isSkippedByDefault {
+		if selects(name) {
 			c.add(delaysPromotion, name, "the link has not found topic %s; check that it may describe the topic, or "+
 				"leave the name out with --topics", name)
 		} else if p.isSwitchover {

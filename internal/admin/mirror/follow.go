@@ -3,11 +3,13 @@ package mirror
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -67,4 +69,43 @@ func Follow(ctx context.Context, client *kgo.Client, spec MirrorSpec, options Pr
 		_, err = Resume(ctx, client, spec.Name, nil, false)
 	}
 	return f, err
+}
+
+// PreviewNewLink returns what Follow would do through a link that does not exist yet, and changes neither cluster. It reads the
+// source with options.Source, so the link needs no login there yet. It does not show whether the brokers can reach the source.
+func PreviewNewLink(ctx context.Context, client *kgo.Client, spec MirrorSpec, options PromoteOptions) (Followed, error) {
+	sourceClient, err := options.Source(spec.Bootstrap)
+	if err != nil {
+		return Followed{}, fmt.Errorf("contact the source of the link %s: %w", spec.Name, err)
+	}
+	defer sourceClient.Close()
+	directly := func(extension.MirrorProbe) (extension.MirrorSource, error) {
+		return describeMirroredTopics(ctx, sourceClient, spec.Topics)
+	}
+	plan, err := planReversal(ctx, client, directly, spec, options.Topics)
+	if err != nil {
+		return Followed{}, err
+	}
+	return Followed{Reversed: plan.topics}, nil
+}
+
+// describeMirroredTopics returns those topics of a cluster that are or were mirrors, and that a link's pattern selects.
+// Their leader epochs are unknown.
+func describeMirroredTopics(ctx context.Context, client *kgo.Client, pattern string) (source extension.MirrorSource, _ error) {
+	selects, err := metadata.MirrorTopicFilter(pattern)
+	if err != nil {
+		return source, err
+	}
+	mirrors, err := Describe(ctx, client, extension.MirrorQuery{})
+	if err != nil {
+		return source, err
+	}
+	source.ClusterID = mirrors.clusterID
+	for _, t := range mirrors.Topics {
+		if selects(t.Topic) {
+			described := extension.SourceTopic{Topic: t.Topic, ID: t.ID, Partitions: t.Partitions, LeaderEpoch: -1, Mirror: &t.MirrorTopic}
+			source.Topics = append(source.Topics, described)
+		}
+	}
+	return source, nil
 }

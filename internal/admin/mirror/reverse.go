@@ -43,7 +43,10 @@ func Reverse(ctx context.Context, client *kgo.Client, spec MirrorSpec) ([]Revers
 
 // reverse is Reverse for the topics with some names, or for all topics if there are no names.
 func reverse(ctx context.Context, client *kgo.Client, spec MirrorSpec, names []string, dryRun bool) ([]ReversedTopic, error) {
-	plan, err := planReversal(ctx, client, spec, names)
+	viaBroker := func(probe extension.MirrorProbe) (extension.MirrorSource, error) {
+		return probeSource(ctx, admin.ViaBootstrap(client), probe)
+	}
+	plan, err := planReversal(ctx, client, viaBroker, spec, names)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +70,12 @@ type reversalPlan struct {
 	topics  []ReversedTopic
 }
 
-func planReversal(ctx context.Context, client *kgo.Client, spec MirrorSpec, names []string) (*reversalPlan, error) {
+// A sourceReader returns the topics of a link's source, with their promotions.
+type sourceReader func(extension.MirrorProbe) (extension.MirrorSource, error)
+
+func planReversal(
+	ctx context.Context, client *kgo.Client, readSource sourceReader, spec MirrorSpec, names []string,
+) (*reversalPlan, error) {
 	mirrors, err := Describe(ctx, client, extension.MirrorQuery{})
 	if err = cmp.Or(err, mirrors.checkAllBrokersMirror()); err != nil {
 		return nil, err
@@ -77,7 +85,7 @@ func planReversal(ctx context.Context, client *kgo.Client, spec MirrorSpec, name
 		existing, _ := mirrors.Link(spec.Name) // without one, any cluster is accepted
 		probe.Definition = spec.definition(existing.SourceClusterID)
 	}
-	source, err := probeSource(ctx, admin.ViaBootstrap(client), probe)
+	source, err := readSource(probe)
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +95,7 @@ func planReversal(ctx context.Context, client *kgo.Client, spec MirrorSpec, name
 	if err != nil {
 		return nil, fmt.Errorf("nothing was changed: %w", err)
 	}
-	reversed, promotions, err := findTails(ctx, client, probe, reversals)
+	reversed, promotions, err := findTails(ctx, client, readSource, probe, reversals)
 	if err != nil {
 		return nil, fmt.Errorf("nothing was changed: %w", err)
 	}
@@ -160,7 +168,7 @@ func findReversals(
 // findTails returns what the reversals will discard, and the source's promotions by topic. It gives the source some
 // time to record that as its loss, because afterwards no end offset here shows it any more.
 func findTails(
-	ctx context.Context, client *kgo.Client, probe extension.MirrorProbe, reversals []reversal,
+	ctx context.Context, client *kgo.Client, readSource sourceReader, probe extension.MirrorProbe, reversals []reversal,
 ) ([]ReversedTopic, map[string]*extension.MirrorPromotion, error) {
 	if len(reversals) == 0 {
 		return []ReversedTopic{}, nil, nil
@@ -182,7 +190,7 @@ func findTails(
 		return reversed, promotions, nil
 	}
 	for range admin.Attempts(ctx, lossTimeout) {
-		source, _ := probeSource(ctx, admin.ViaBootstrap(client), probe) // after a failure, the next pass tries again
+		source, _ := readSource(probe) // after a failure, the next pass tries again
 		for _, t := range source.Topics {
 			if promotions[t.Topic] != nil && t.Mirror != nil && t.Mirror.Promotion != nil {
 				promotions[t.Topic] = t.Mirror.Promotion

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -30,6 +31,19 @@ func newMirrorFollow(e *command.Env) *cobra.Command {
 			return work(ctx, client)
 		})
 	}
+	follow := func(ctx context.Context, client *kgo.Client) (mirror.Followed, error) {
+		needsLogin := f.sourceAdmin != ""
+		switch {
+		case needsLogin && confirm.Previewing:
+			// The login would add a user and its ACLs to the other cluster, although the change may never be confirmed.
+			return mirror.PreviewNewLink(ctx, client, spec, o)
+		case needsLogin:
+			if err := logInToSource(ctx, e, f.sourceAdmin, &spec); err != nil {
+				return mirror.Followed{}, err
+			}
+		}
+		return mirror.Follow(ctx, client, spec, o, confirm.Previewing)
+	}
 	cmd := &cobra.Command{
 		Use:   "follow NAME",
 		Short: "Make this cluster a read-only copy of the other cluster again",
@@ -42,8 +56,7 @@ func newMirrorFollow(e *command.Env) *cobra.Command {
 - If topics have failed, because the source has lost records or has created a topic again.
 
 Only the difference is copied. The records that the other cluster lacks are removed from the topics, and
-kept for the grace period of stele discarded. For a new link, even a preview gives the user stele-link a
-password in the other cluster, because it has to read that cluster.`,
+kept for the grace period of stele discarded.`,
 		Example: `  stele mirror follow west --source stele.west.example.com:9092
   stele mirror follow east
   stele mirror follow east --topic orders`,
@@ -55,26 +68,26 @@ password in the other cluster, because it has to read that cluster.`,
 					return err
 				}
 				existing, missing := mirrors.Link(args[0]) // without one, the flags define it
-				if missing == nil && f.sourceAdmin != "" {
+				sourceAdmin := f.sourceAdmin
+				if missing == nil {
 					// The link keeps its login, and the administrator only lets the source accept writes again.
-					ofAdmin, err := command.ReadProperties(f.sourceAdmin)
-					if err != nil {
-						return command.Usagef("--source-command-config: %w", err)
-					}
-					source = sourceFlags{config.SplitList(ofAdmin["bootstrap.servers"]), f.sourceAdmin}
 					f.sourceAdmin = ""
 				}
 				spec, err = linkSpec(e, cmd, &f, args[0], existing.MirrorSettings)
 				if err != nil {
 					return err
 				}
-				return f.logIn(ctx, e, &spec, missing != nil)
+				source, err = sourceFlagsOf(cmp.Or(sourceAdmin, f.sourceAdmin))
+				if err != nil || f.sourceAdmin == "" {
+					return err
+				}
+				return checkLoginIsFree(ctx, e, f.sourceAdmin)
 			})
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return withClient(cmd, func(ctx context.Context, client *kgo.Client) error {
 				o.Source, o.Progress = sourceConnector(ctx, e, &source), waitingProgress(e)
-				followed, err := mirror.Follow(ctx, client, spec, o, confirm.Previewing)
+				followed, err := follow(ctx, client)
 				switch {
 				case err != nil:
 					return err
@@ -95,6 +108,18 @@ password in the other cluster, because it has to read that cluster.`,
 		"client properties file of an administrator of a Stele source (default that of the other site from stele init)"
 	cmd.Flags().StringSliceVar(&o.Topics, "topic", nil, mirrorTopicUsage)
 	return e.Destructive(e.VerboseFlag(cmd), confirm)
+}
+
+// sourceFlagsOf returns the flags that reach the cluster of an administrator's file. They are empty if adminFile is.
+func sourceFlagsOf(adminFile string) (sourceFlags, error) {
+	if adminFile == "" {
+		return sourceFlags{}, nil
+	}
+	ofAdmin, err := command.ReadProperties(adminFile)
+	if err != nil {
+		return sourceFlags{}, command.Usagef("--source-command-config: %w", err)
+	}
+	return sourceFlags{config.SplitList(ofAdmin["bootstrap.servers"]), adminFile}, nil
 }
 
 // describeFollowing returns the preview, which says how much would be discarded.

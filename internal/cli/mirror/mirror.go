@@ -135,7 +135,7 @@ func linkSpec(
 }
 
 // logIn gives spec a new login at its source, if the flags name the source's administrator. Call it after linkSpec. The earlier
-// password stops working, so a preview must not call it for a link that exists.
+// password stops working, so a preview must not call it.
 func (f *linkFlags) logIn(ctx context.Context, e *command.Env, spec *mirror.MirrorSpec, isNewLink bool) error {
 	if f.sourceAdmin == "" {
 		return nil

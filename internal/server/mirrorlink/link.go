@@ -4,7 +4,6 @@ import (
 	"context"
 	"regexp"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -271,25 +270,20 @@ func (l *link) record(entry events.Entry) {
 
 // selection decides which topics and groups of the source a link copies.
 type selection struct {
-	topics, groups *regexp.Regexp
-	// explicit is set if the link has a pattern for topics.
-	explicit bool
+	topics func(name string) bool
+	groups *regexp.Regexp
 }
 
 // newSelection requires settings that controller.CheckMirrorSettings has accepted.
 func newSelection(settings extension.MirrorSettings) selection {
-	topics, _ := metadata.MirrorPattern(settings.Topics)
+	topics, _ := metadata.MirrorTopicFilter(settings.Topics)
 	groups, _ := metadata.MirrorPattern(settings.Groups)
-	return selection{topics: topics, groups: groups, explicit: settings.Topics != ""}
+	return selection{topics: topics, groups: groups}
 }
 
 func (s selection) hasTopic(t *sourceTopic) bool {
 	if t.internal || kafka.OwnedByCluster(t.name) || t.name == kafka.MetadataTopic {
 		return false
 	}
-	// Managed services keep their own topics under such names, without marking them as internal.
-	if strings.HasPrefix(t.name, "__") && !s.explicit {
-		return false
-	}
-	return s.topics.MatchString(t.name)
+	return s.topics(t.name)
 }

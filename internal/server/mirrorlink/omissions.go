@@ -1,11 +1,13 @@
 package mirrorlink
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // namesPerOmission is how many topics or groups an omission names.
@@ -83,8 +85,7 @@ func (r *round) noteOmissions() {
 	if !hasMirrors {
 		return
 	}
-	explicit := r.selection
-	explicit.explicit = true
+	explicit := newSelection(extension.MirrorSettings{Topics: cmp.Or(r.definition.Topics, ".*")})
 	for _, t := range r.sorted {
 		if explicit.hasTopic(t) && !r.selection.hasTopic(t) {
 			r.omitted.add("topic", t.name, "a name that starts with two underscores is mirrored only if --topics matches it")
