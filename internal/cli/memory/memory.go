@@ -31,10 +31,14 @@ const (
 )
 
 // Manage keeps the Go runtime's soft memory limit at about twice the live heap and stacks, and at most at two thirds of
-// Limit, until ctx ends. It returns unused memory to the system when the node is idle. GOMEMLIMIT, if set, is
-// left unchanged. It sends to shortages, without waiting, after each collection that leaves the process short of memory.
+// Limit, until ctx ends, and then restores the original limit. It returns unused memory to the system when the node is
+// idle. GOMEMLIMIT, if set, is left unchanged. It sends to shortages, without waiting, after each collection that leaves
+// the process short of memory.
 func Manage(ctx context.Context, shortages chan<- struct{}) {
 	limited := os.Getenv("GOMEMLIMIT") != ""
+	// A process can outlive its node. A limit that no longer follows the heap would then keep the collector running.
+	originalLimit := debug.SetMemoryLimit(-1)
+	defer debug.SetMemoryLimit(originalLimit)
 	ticker := time.NewTicker(memoryInterval)
 	defer ticker.Stop()
 	var m memoryUse

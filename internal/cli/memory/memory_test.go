@@ -1,8 +1,10 @@
 package memory
 
 import (
+	"context"
 	"math"
 	"runtime"
+	"runtime/debug"
 	"testing"
 	"testing/fstest"
 )
@@ -40,4 +42,15 @@ func TestTheMemoryLimitFollowsAGrowingHeapButNotABurst(t *testing.T) {
 	collected := afterCollection()
 	runtime.GC()
 	<-collected
+}
+
+func TestTheMemoryLimitEndsWithTheNode(t *testing.T) {
+	t.Setenv("GOMEMLIMIT", "")
+	before := debug.SetMemoryLimit(-1)
+	stopped, stop := context.WithCancel(t.Context())
+	stop()
+	Manage(stopped, nil)
+	if after := debug.SetMemoryLimit(-1); after != before {
+		t.Errorf("the memory limit is %d bytes after the node has stopped, want the original %d", after, before)
+	}
 }
