@@ -304,16 +304,38 @@ func TestThePreviewOfFollowingThroughANewLinkChangesNeitherCluster(t *testing.T)
 	p.west.awaitText("consume orders --from earliest --count 1", "mirrored")
 	p.west.expect(0, "mirror promote east --force --keep-all --yes")
 	p.produce(shop, "only in the east")
-	access := func() string { return p.west.run("user list").out + p.west.run("acl list").out }
-	before := access()
+	before := p.west.usersAndACLs()
+	withWestsAdmin := "--source-command-config " + filepath.Join(p.west.dir, provision.AdminFile)
 
 	p.east.expect(0, "mirror follow west --standby --dry-run", "make 1 topic here read-only", "1 offset", "Nothing was changed")
 	p.east.expect(2, "mirror follow west --standby", "1 offset", "pass --yes")
 	p.east.expect(1, "mirror follow west --standby --topic other --dry-run", "has promoted no mirror")
-	if after := access(); after != before {
+	p.east.expect(0, "mirror follow west --topics ord.* --dry-run "+withWestsAdmin, "make 1 topic here read-only")
+	p.east.expect(1, "mirror follow west --topics other.* --dry-run "+withWestsAdmin, "has promoted no mirror")
+	if after := p.west.usersAndACLs(); after != before {
 		t.Errorf("after the previews, the other cluster has the users and ACLs\n%s\nwant them unchanged:\n%s", after, before)
 	}
 	p.east.expect(0, "mirror follow west --standby --yes", "mirrors 1 topic again", "orders-0: offset 1")
+	p.east.awaitText("mirror status west", "has caught up")
+}
+
+func (s *site) usersAndACLs() string { return s.run("user list").out + s.run("acl list").out }
+
+func TestALinkThatCannotBeCreatedLeavesNoLoginInTheOtherCluster(t *testing.T) {
+	p := startPair(t)
+	expectFailure := func(at, other *site, command string) {
+		t.Helper()
+		before := other.usersAndACLs()
+		at.expect(1, command)
+		if after := other.usersAndACLs(); after != before {
+			t.Errorf("after %q, the other cluster has the users and ACLs\n%s\nwant them unchanged:\n%s", command, after, before)
+		}
+	}
+	expectFailure(p.west, p.east, "mirror create east --standby --source "+p.west.address)
+	p.link()
+	p.west.expect(0, "mirror promote east --force --keep-all --yes")
+	expectFailure(p.east, p.west, "mirror follow west --standby --topic other --yes")
+	p.east.expect(0, "mirror follow west --standby --yes")
 	p.east.awaitText("mirror status west", "has caught up")
 }
 

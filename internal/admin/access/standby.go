@@ -55,6 +55,22 @@ func LinkACLs() (entries []acl.Entry) {
 	return entries
 }
 
+// DeleteLinkUser removes kafka.LinkUser and the ACLs that NewLinkPassword has given that user. It does nothing if there is no such user.
+func DeleteLinkUser(ctx context.Context, client *kgo.Client) error {
+	credentials, err := Credentials(ctx, client, kafka.LinkUser)
+	if err != nil || len(credentials) == 0 {
+		return err
+	}
+	var filters []ACLFilter
+	for _, entry := range LinkACLs() {
+		filters = append(filters, ExactACL(entry))
+	}
+	if _, err := DeleteACLs(ctx, client, filters); err != nil && !IsSecurityDisabled(err) {
+		return err
+	}
+	return DeleteCredentials(ctx, client, kafka.LinkUser, credentials)
+}
+
 // NewLinkPassword gives kafka.LinkUser its ACLs and a new password. An earlier password stops working at once.
 func NewLinkPassword(ctx context.Context, client *kgo.Client, mechanism kadm.ScramMechanism) (password string, _ error) {
 	if _, err := CreateACLs(ctx, client, LinkACLs()); err != nil && !IsSecurityDisabled(err) {

@@ -32,17 +32,19 @@ func newMirrorFollow(e *command.Env) *cobra.Command {
 		})
 	}
 	follow := func(ctx context.Context, client *kgo.Client) (mirror.Followed, error) {
-		needsLogin := f.sourceAdmin != ""
-		switch {
-		case needsLogin && confirm.Previewing:
+		if needsLogin := f.sourceAdmin != ""; !needsLogin {
+			return mirror.Follow(ctx, client, spec, o, confirm.Previewing)
+		}
+		if confirm.Previewing {
 			// The login would add a user and its ACLs to the other cluster, although the change may never be confirmed.
 			return mirror.PreviewNewLink(ctx, client, spec, o)
-		case needsLogin:
-			if err := logInToSource(ctx, e, f.sourceAdmin, &spec); err != nil {
-				return mirror.Followed{}, err
-			}
 		}
-		return mirror.Follow(ctx, client, spec, o, confirm.Previewing)
+		var followed mirror.Followed
+		err := withLoginForNewLink(ctx, e, client, f.sourceAdmin, &spec, func() (err error) {
+			followed, err = mirror.Follow(ctx, client, spec, o, false)
+			return err
+		})
+		return followed, err
 	}
 	cmd := &cobra.Command{
 		Use:   "follow NAME",

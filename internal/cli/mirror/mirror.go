@@ -134,16 +134,11 @@ func linkSpec(
 	return spec, nil
 }
 
-// logIn gives spec a new login at its source, if the flags name the source's administrator. Call it after linkSpec. The earlier
+// logIn gives an existing link a new login at its source, if the flags name the source's administrator. Call it after linkSpec. The earlier
 // password stops working, so a preview must not call it.
-func (f *linkFlags) logIn(ctx context.Context, e *command.Env, spec *mirror.MirrorSpec, isNewLink bool) error {
+func (f *linkFlags) logIn(ctx context.Context, e *command.Env, spec *mirror.MirrorSpec) error {
 	if f.sourceAdmin == "" {
 		return nil
-	}
-	if isNewLink {
-		if err := checkLoginIsFree(ctx, e, f.sourceAdmin); err != nil {
-			return err
-		}
 	}
 	return logInToSource(ctx, e, f.sourceAdmin, spec)
 }
@@ -236,18 +231,31 @@ func createLink(
 	if other := cmp.Or(existing.Name, mirrors.StandbyLink()); other != "" && !isRepeated {
 		return none, fmt.Errorf("this cluster has the link %s already; change it with `stele mirror update`", other)
 	}
-	if err := f.logIn(ctx, e, &spec, !isRepeated); err != nil {
-		return none, err
-	}
 	if isRepeated {
-		return existing, mirror.Update(ctx, client, spec)
-	}
-	if spec.Standby {
-		if err := deleteUnusedNamesakes(ctx, e, client, spec); err != nil {
+		if err := f.logIn(ctx, e, &spec); err != nil {
 			return none, err
 		}
+		return existing, mirror.Update(ctx, client, spec)
 	}
-	return mirror.Create(ctx, client, spec)
+	var created extension.MirrorLinkStatus
+	create := func() (err error) {
+		if spec.Standby {
+			if err := deleteUnusedNamesakes(ctx, e, client, spec); err != nil {
+				return err
+			}
+		}
+		created, err = mirror.Create(ctx, client, spec)
+		return err
+	}
+	if f.sourceAdmin == "" {
+		err = create()
+		return created, err
+	}
+	if err := checkLoginIsFree(ctx, e, f.sourceAdmin); err != nil {
+		return none, err
+	}
+	err = withLoginForNewLink(ctx, e, client, f.sourceAdmin, &spec, create)
+	return created, err
 }
 
 func newMirrorUpdate(e *command.Env) *cobra.Command {
@@ -283,7 +291,7 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 				if confirm.Previewing {
 					return previewLinkUpdate(e, confirm, link, spec.RetentionMs)
 				}
-				if err := f.logIn(ctx, e, &spec, false); err != nil {
+				if err := f.logIn(ctx, e, &spec); err != nil {
 					return err
 				}
 				if err := mirror.Update(ctx, client, spec); err != nil {

@@ -89,6 +89,51 @@ func logInToSource(ctx context.Context, e *command.Env, adminFile string, spec *
 	})
 }
 
+// withLoginForNewLink is logInToSource for a link that does not exist yet, followed by create, which reads spec. If create fails, a
+// user that was added to the source for this link is removed again.
+func withLoginForNewLink(
+	ctx context.Context, e *command.Env, client *kgo.Client, adminFile string, spec *mirror.MirrorSpec, create func() error,
+) error {
+	var addsUser bool
+	err := asAdministrator(ctx, e, adminFile, func(ctx context.Context, source *command.Env, client *kgo.Client) (err error) {
+		if hasLogins := len(source.Settings.SASL) > 0; hasLogins {
+			credentials, err := access.Credentials(ctx, client, kafka.LinkUser)
+			if err != nil {
+				return err
+			}
+			addsUser = len(credentials) == 0
+		}
+		spec.Properties, err = newLinkLogin(ctx, source, client)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	failure := create()
+	if failure == nil || !addsUser {
+		return failure
+	}
+	if err := removeUnusedLogin(ctx, e, client, adminFile, spec.Name); err != nil {
+		return fmt.Errorf("%w; the other cluster keeps the user %s, which the next attempt will use", failure, kafka.LinkUser)
+	}
+	return failure
+}
+
+// removeUnusedLogin removes the login of a link from its source, unless the link exists.
+func removeUnusedLogin(ctx context.Context, e *command.Env, client *kgo.Client, adminFile, link string) error {
+	mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{Link: link})
+	if err != nil {
+		return err
+	}
+	// A command can fail after it has created the link. That link has the password, and would be locked out.
+	if _, missing := mirrors.Link(link); missing == nil {
+		return nil
+	}
+	return asAdministrator(ctx, e, adminFile, func(ctx context.Context, _ *command.Env, source *kgo.Client) error {
+		return access.DeleteLinkUser(ctx, source)
+	})
+}
+
 // checkLoginIsFree fails if a link is logged in at the cluster of adminFile. All links share one user, so the password of a new link
 // would lock that link out.
 func checkLoginIsFree(ctx context.Context, e *command.Env, adminFile string) error {
