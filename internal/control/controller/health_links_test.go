@@ -59,6 +59,32 @@ func TestAnOutageThatHasEndedIsNotTakenForABrokenLink(t *testing.T) {
 	}
 }
 
+// Broker 2 has heard nobody while it was cut off, and says so in its first heartbeats afterwards.
+func TestABrokerThatReturnsDemotesNobodyForTheSilenceOfItsOwnOutage(t *testing.T) {
+	t.Parallel()
+	k := newWard(t)
+	k.runWithoutSilence(time.Minute, 1, 2, 3)
+	k.runWithoutSilence(3*linkTimeout, 1, 3)
+	k.want("fenced after its session", k.broker(2).Fenced, "true")
+	k.heartbeatWithSilence(2, 3*linkTimeout, 1)
+	k.heartbeatWithSilence(2, 3*linkTimeout, 1)
+	k.want("demotion of the broker that was reported", k.broker(1).Demotion.InForce(), "false")
+	k.want("demotion of the broker that has returned", k.broker(2).Demotion.InForce(), "false")
+}
+
+// The outage is too short for a fencing. Broker 1 reports it first, and broker 2 afterwards.
+func TestAShortOutageCostsOnlyTheBrokerThatWasCutOffItsLeaderships(t *testing.T) {
+	t.Parallel()
+	k := newWard(t)
+	k.runWithoutSilence(time.Minute, 1, 2, 3)
+	k.runWithoutSilence(linkTimeout, 1, 3)
+	k.heartbeatWithSilence(1, linkTimeout, 2)
+	k.heartbeatWithSilence(1, 0)
+	k.heartbeatWithSilence(2, linkTimeout, 1)
+	k.want("demotion of the healthy broker", k.broker(1).Demotion.InForce(), "false")
+	k.want("demotion of the broker that was cut off", k.broker(2).Demotion, "{unreachable 30000}")
+}
+
 func TestALinkThatStaysBrokenAfterAnOutageCausesADemotion(t *testing.T) {
 	t.Parallel()
 	k := newWard(t)
