@@ -19,8 +19,10 @@ LDFLAGS   = -s -w -X github.com/stelelog/stele/internal/cli.described=$(DESCRIBE
 
 # All targets except race share one set of compiled packages. Vet runs once, in lint.
 export CGO_ENABLED := 0
-# Without -trimpath, the build cache serves only the checkout that has filled it. The tests' own builds inherit it too.
-export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath
+# Without -trimpath, the build cache serves only the checkout that has filled it. No target keeps debug information in a
+# binary, and leaving that out from the start makes linking faster. The tests' own builds inherit both flags.
+BUILD_FLAGS := -trimpath -gcflags=all=-dwarf=false
+export GOFLAGS := $(filter-out $(BUILD_FLAGS),$(shell $(GO) env GOFLAGS)) $(BUILD_FLAGS)
 # Every suite checks the invariants of package invariant. A later -tags replaces this one, so it must repeat the tag.
 CACHED_TEST := $(GO) test -vet=off -tags invariants
 # Go's test cache does not know what a child process depends on, so a suite that starts one must not use the cache.
@@ -31,10 +33,12 @@ ALL_PACKAGES = $(eval ALL_PACKAGES := $(shell $(GO) list -find ./...))$(ALL_PACK
 # $(call packages,pattern) and $(call packages_except,pattern) list packages by their import path.
 packages        = $(shell printf '%s\n' $(ALL_PACKAGES) | grep -E '$(1)')
 packages_except = $(shell printf '%s\n' $(ALL_PACKAGES) | grep -Ev '$(1)')
+# The operations whose tests run whole clusters, with a backup or a standby, for many minutes of virtual time.
+LONG_OPERATIONS := internal/admin/(backup|mirror|registry|restore)
 # The packages of make e2e. All others belong to make test.
-E2E := /stele/(test|bench|consumer)(/|$$)
+E2E := /stele/(test|bench|consumer|$(LONG_OPERATIONS))(/|$$)
 # The packages of make e2e that need only CPU time. The others wait for servers in real time.
-E2E_VIRTUAL := /stele/test/(sim|lint|mutants|e2e/(costs|isolation|expectations))(/|$$)
+E2E_VIRTUAL := /stele/(test/(sim|lint|mutants|e2e/(costs|isolation|expectations))|$(LONG_OPERATIONS))(/|$$)
 
 # $(call compile,flags,packages) compiles the tests of packages. go test would do that beside the tests that already run.
 compile = $(GO) list -tags invariants $(1) -test -export $(2) >/dev/null
@@ -144,15 +148,16 @@ quick: ## the tests that the uncommitted changes affect; SINCE=commit for the ch
 	test/quick.sh $(SINCE)
 
 test: ## the unit, golden and property tests of the broker and the command line; needs Go alone
-	$(CACHED_TEST) $(call packages_except,$(E2E))
+	@# Many tests wait for a node. The default, one test per core, would leave a small machine idle meanwhile.
+	$(CACHED_TEST) -parallel 8 $(call packages_except,$(E2E))
 
-operations: ## each operation of package admin with a broker killed or lagging at every request in turn; make test runs a sample
+operations: ## each operation of package admin with a broker killed or lagging at every request in turn; make test and make e2e run a sample
 	SWEEP=all $(TEST) -timeout 25m ./internal/admin/...
 
 operation-pairs: ## every ordered pair of the recovery operations, on a primary with a standby; make test runs one
 	SWEEP=all $(TEST) -timeout 25m -parallel 6 ./internal/cli -run '^TestEachRecoveryOperation'
 
-e2e: e2e-virtual e2e-real ## the consumer package, the guides, clusters of real processes and a few seeds of each simulator; needs Go alone
+e2e: e2e-virtual e2e-real ## the consumer package, the guides, the long operations, clusters of real processes and a few seeds of each simulator; needs Go alone
 
 e2e-virtual:
 	$(TEST) -timeout 30m $(call packages,$(E2E_VIRTUAL))
@@ -182,7 +187,7 @@ interop-rest applications-rest chaos-rest:
 	$(MAKE) $(@:-rest=) PART=rest CHAOS_SEED=1
 differential-rest:
 	$(MAKE) differential SEED=1
-# make test is the baseline of the mutants.
+# make test and make e2e are the baseline of the mutants.
 mutants-rest:
 	$(MAKE) mutants MUTANT_FLAGS='-turn 0 -baseline=false'
 race-ci:

@@ -65,7 +65,11 @@ func authorizedNode(t *testing.T, d *denyOne) (broker, controller *rpc.Conn) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(n.Stop)
+	t.Cleanup(func() {
+		// A broker that is denied CLUSTER_ACTION cannot ask to shut down, and would wait for its timeout.
+		d.set()
+		n.Stop()
+	})
 	if err := n.Ready(ctx); err != nil {
 		t.Fatal(err)
 	}
