@@ -1,8 +1,13 @@
 package cli
 
 import (
+	"context"
 	"fmt"
+	"io"
 	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -337,6 +342,49 @@ func TestALinkThatCannotBeCreatedLeavesNoLoginInTheOtherCluster(t *testing.T) {
 	expectFailure(p.east, p.west, "mirror follow west --standby --topic other --yes")
 	p.east.expect(0, "mirror follow west --standby --yes")
 	p.east.awaitText("mirror status west", "has caught up")
+}
+
+func TestAnInterruptedCommandLeavesNoLoginInTheOtherCluster(t *testing.T) {
+	p := startPair(t)
+	before := p.east.usersAndACLs()
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	// A broker tries the link's source only after the command has created the login.
+	source := httptest.NewUnstartedServer(nil)
+	source.Config.ConnState = func(net.Conn, http.ConnState) { interrupt() }
+	source.Start()
+	defer source.Close()
+
+	var output strings.Builder
+	status := execute(ctx, []string{
+		"mirror", "create", "east", "--standby", "--source", source.Listener.Addr().String(),
+		"--command-config", filepath.Join(p.west.dir, provision.AdminFile),
+	}, nil, io.Discard, &output)
+	if status == 0 || ctx.Err() == nil {
+		t.Fatalf("the command has ended with status %d and %q, want it interrupted", status, output.String())
+	}
+	if after := p.east.usersAndACLs(); after != before {
+		t.Errorf("after %q, the other cluster has the users and ACLs\n%s\nwant them unchanged:\n%s", output.String(), after, before)
+	}
+}
+
+func TestAFailedUpdateDoesNotLockALinkOutOfItsSource(t *testing.T) {
+	p := startPair(t)
+	p.link()
+	wrongAddress := p.west.address
+	p.west.expect(1, "mirror update east --source "+wrongAddress+" --source-command-config "+filepath.Join(p.east.dir, provision.AdminFile))
+	p.produce(p.handOut("shop"), "after the update")
+	p.west.awaitText("consume orders --from earliest --stop-at-end", "after the update")
+}
+
+func TestAFailedCommandSaysThatItHasReplacedThePasswordOfAnotherLink(t *testing.T) {
+	p := startPair(t)
+	passwordFile := filepath.Join(t.TempDir(), "password")
+	must(t, os.WriteFile(passwordFile, []byte("the password of a link that is down\n"), 0o600))
+	p.east.expect(0, "user create "+kafka.LinkUser+" --password-file "+passwordFile)
+	p.west.expect(1, "mirror create east --standby --source "+p.west.address,
+		"the password of stele-link in the other cluster may have been replaced", "stele mirror update")
+	p.east.expect(0, "user list", kafka.LinkUser)
 }
 
 func TestAPrimaryThatWasRebuiltEmptyFollowsAndTakesOverAgain(t *testing.T) {

@@ -55,10 +55,11 @@ func LinkACLs() (entries []acl.Entry) {
 	return entries
 }
 
-// DeleteLinkUser removes kafka.LinkUser and the ACLs that NewLinkPassword has given that user. It does nothing if there is no such user.
+// DeleteLinkUser removes kafka.LinkUser and the ACLs that NewLinkPassword has given that user. The ACLs can exist without the user,
+// if NewLinkPassword has failed.
 func DeleteLinkUser(ctx context.Context, client *kgo.Client) error {
 	credentials, err := Credentials(ctx, client, kafka.LinkUser)
-	if err != nil || len(credentials) == 0 {
+	if err != nil {
 		return err
 	}
 	var filters []ACLFilter

@@ -40,7 +40,7 @@ func newMirrorFollow(e *command.Env) *cobra.Command {
 			return mirror.PreviewNewLink(ctx, client, spec, o)
 		}
 		var followed mirror.Followed
-		err := withLoginForNewLink(ctx, e, client, f.sourceAdmin, &spec, func() (err error) {
+		err := withLogin(ctx, e, client, f.sourceAdmin, &spec, func() (err error) {
 			followed, err = mirror.Follow(ctx, client, spec, o, false)
 			return err
 		})

@@ -134,15 +134,6 @@ func linkSpec(
 	return spec, nil
 }
 
-// logIn gives an existing link a new login at its source, if the flags name the source's administrator. Call it after linkSpec. The earlier
-// password stops working, so a preview must not call it.
-func (f *linkFlags) logIn(ctx context.Context, e *command.Env, spec *mirror.MirrorSpec) error {
-	if f.sourceAdmin == "" {
-		return nil
-	}
-	return logInToSource(ctx, e, f.sourceAdmin, spec)
-}
-
 // readLinkProperties sets the properties of spec from the file that a flag names, and its address unless it has one.
 func readLinkProperties(e *command.Env, flag, file string, spec *mirror.MirrorSpec) error {
 	properties, err := command.ReadProperties(file)
@@ -232,10 +223,7 @@ func createLink(
 		return none, fmt.Errorf("this cluster has the link %s already; change it with `stele mirror update`", other)
 	}
 	if isRepeated {
-		if err := f.logIn(ctx, e, &spec); err != nil {
-			return none, err
-		}
-		return existing, mirror.Update(ctx, client, spec)
+		return existing, updateLink(ctx, e, client, f, spec)
 	}
 	var created extension.MirrorLinkStatus
 	create := func() (err error) {
@@ -247,15 +235,18 @@ func createLink(
 		created, err = mirror.Create(ctx, client, spec)
 		return err
 	}
-	if f.sourceAdmin == "" {
-		err = create()
-		return created, err
+	if f.sourceAdmin != "" {
+		if err := checkLoginIsFree(ctx, e, f.sourceAdmin); err != nil {
+			return none, err
+		}
 	}
-	if err := checkLoginIsFree(ctx, e, f.sourceAdmin); err != nil {
-		return none, err
-	}
-	err = withLoginForNewLink(ctx, e, client, f.sourceAdmin, &spec, create)
+	err = withLogin(ctx, e, client, f.sourceAdmin, &spec, create)
 	return created, err
+}
+
+// updateLink is mirror.Update, with a new login if the flags name the source's administrator.
+func updateLink(ctx context.Context, e *command.Env, client *kgo.Client, f *linkFlags, spec mirror.MirrorSpec) error {
+	return withLogin(ctx, e, client, f.sourceAdmin, &spec, func() error { return mirror.Update(ctx, client, spec) })
 }
 
 func newMirrorUpdate(e *command.Env) *cobra.Command {
@@ -291,10 +282,7 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 				if confirm.Previewing {
 					return previewLinkUpdate(e, confirm, link, spec.RetentionMs)
 				}
-				if err := f.logIn(ctx, e, &spec); err != nil {
-					return err
-				}
-				if err := mirror.Update(ctx, client, spec); err != nil {
+				if err := updateLink(ctx, e, client, &f, spec); err != nil {
 					return err
 				}
 				return e.ShowLine(map[string]any{"link": spec.Name, "settings": spec.MirrorSettings},

@@ -9,8 +9,10 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
@@ -89,49 +91,94 @@ func logInToSource(ctx context.Context, e *command.Env, adminFile string, spec *
 	})
 }
 
-// withLoginForNewLink is logInToSource for a link that does not exist yet, followed by create, which reads spec. If create fails, a
-// user that was added to the source for this link is removed again.
-func withLoginForNewLink(
-	ctx context.Context, e *command.Env, client *kgo.Client, adminFile string, spec *mirror.MirrorSpec, create func() error,
-) error {
-	var addsUser bool
-	err := asAdministrator(ctx, e, adminFile, func(ctx context.Context, source *command.Env, client *kgo.Client) (err error) {
-		if hasLogins := len(source.Settings.SASL) > 0; hasLogins {
-			credentials, err := access.Credentials(ctx, client, kafka.LinkUser)
-			if err != nil {
-				return err
-			}
-			addsUser = len(credentials) == 0
-		}
-		spec.Properties, err = newLinkLogin(ctx, source, client)
+// withLogin runs store, which creates or updates the link of spec. If adminFile names the administrator of the link's source, spec
+// first gets a new login there. The earlier password stops working, so a preview must not call withLogin.
+//
+// The login has to exist before the brokers can try it. So if store fails, withLogin repairs what the new login has changed.
+func withLogin(ctx context.Context, e *command.Env, client *kgo.Client, adminFile string, spec *mirror.MirrorSpec, store func() error) error {
+	if adminFile == "" {
+		return store()
+	}
+	var change *loginChange
+	failure := asAdministrator(ctx, e, adminFile, func(ctx context.Context, sourceEnv *command.Env, source *kgo.Client) (err error) {
+		spec.Properties, change, err = changeLogin(ctx, sourceEnv, source)
 		return err
 	})
-	if err != nil {
-		return err
+	if failure == nil {
+		failure = store()
 	}
-	failure := create()
-	if failure == nil || !addsUser {
+	if failure == nil || change == nil {
 		return failure
 	}
-	if err := removeUnusedLogin(ctx, e, client, adminFile, spec.Name); err != nil {
-		return fmt.Errorf("%w; the other cluster keeps the user %s, which the next attempt will use", failure, kafka.LinkUser)
+	// The failure may be a timeout or Ctrl-C, after which ctx would allow no further request.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), loginRepairTimeout)
+	defer cancel()
+	if err := change.repair(ctx, e, client, adminFile, *spec); err != nil {
+		return fmt.Errorf("%w; %s", failure, err.Error())
 	}
 	return failure
 }
 
-// removeUnusedLogin removes the login of a link from its source, unless the link exists.
-func removeUnusedLogin(ctx context.Context, e *command.Env, client *kgo.Client, adminFile, link string) error {
-	mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{Link: link})
-	if err != nil {
-		return err
+// loginRepairTimeout leaves time for the seven seconds that the deletion of a user takes while a broker is down.
+const loginRepairTimeout = 20 * time.Second
+
+// loginChange is a new password of kafka.LinkUser that a cluster has stored, or may have stored.
+type loginChange struct {
+	clusterID string
+	addsUser  bool // otherwise the password has replaced an earlier password
+}
+
+// changeLogin is newLinkLogin, and also describes its change. The change is nil if the cluster is certainly as before. It can be
+// set together with an error, because a request can take effect although its response is lost.
+func changeLogin(ctx context.Context, e *command.Env, client *kgo.Client) (map[string]string, *loginChange, error) {
+	if hasLogins := len(e.Settings.SASL) > 0; !hasLogins {
+		login, err := newLinkLogin(ctx, e, client)
+		return login, nil, err
 	}
-	// A command can fail after it has created the link. That link has the password, and would be locked out.
-	if _, missing := mirrors.Link(link); missing == nil {
+	cluster, err := admin.RequestCluster(ctx, admin.ViaBootstrap(client))
+	if err != nil {
+		return nil, nil, err
+	}
+	credentials, err := access.Credentials(ctx, client, kafka.LinkUser)
+	if err != nil {
+		return nil, nil, err
+	}
+	login, err := newLinkLogin(ctx, e, client)
+	if wasRejected := login == nil || errors.Is(err, kerr.ClusterAuthorizationFailed); wasRejected {
+		return nil, nil, err
+	}
+	return login, &loginChange{clusterID: cluster.ClusterID, addsUser: len(credentials) == 0}, err
+}
+
+// repair runs when spec, which has the new login, could not be stored. If a link of that name reads the changed cluster, the link gets
+// the new login and keeps its settings. Otherwise a user that was added is removed. The error says what is left to do.
+func (c *loginChange) repair(ctx context.Context, e *command.Env, client *kgo.Client, adminFile string, spec mirror.MirrorSpec) error {
+	lockedOut := fmt.Errorf("the password of %s in the other cluster may have been replaced, so a link that reads that cluster copies "+
+		"nothing until you run, at the link's own cluster, `stele mirror update NAME --source-command-config %s`",
+		kafka.LinkUser, humanize.ShellQuote(adminFile))
+	mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{Link: spec.Name})
+	if err != nil {
+		return lockedOut
+	}
+	link, missing := mirrors.Link(spec.Name)
+	if readsChangedCluster := missing == nil && link.SourceClusterID == c.clusterID; readsChangedCluster {
+		onlyLogin := mirror.MirrorSpec{Name: link.Name, MirrorSettings: link.MirrorSettings, Properties: spec.Properties}
+		if err := mirror.Update(ctx, client, onlyLogin); err != nil {
+			return lockedOut
+		}
 		return nil
 	}
-	return asAdministrator(ctx, e, adminFile, func(ctx context.Context, _ *command.Env, source *kgo.Client) error {
+	// The user belongs to a link in a third cluster, or to a link that is gone. Only that link had the earlier password.
+	if !c.addsUser {
+		return lockedOut
+	}
+	err = asAdministrator(ctx, e, adminFile, func(ctx context.Context, _ *command.Env, source *kgo.Client) error {
 		return access.DeleteLinkUser(ctx, source)
 	})
+	if err != nil {
+		return fmt.Errorf("the other cluster may keep the user %s, which the next attempt will use (%w)", kafka.LinkUser, err)
+	}
+	return nil
 }
 
 // checkLoginIsFree fails if a link is logged in at the cluster of adminFile. All links share one user, so the password of a new link
