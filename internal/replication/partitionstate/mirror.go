@@ -133,6 +133,13 @@ func (r *Role) EndOffsetForMirroredEpoch(
 	}
 }
 
+// BeginRewind ends the role in which the leader of a mirror has its present records. The leader then truncates its log, and calls
+// Rewound. Only the role between the two calls can be seen together with both the longer and the shorter log.
+func (s *State) BeginRewind() {
+	s.rewinds++
+	s.setRole(*s.role)
+}
+
 // Rewound records that the leader of a mirror has truncated its own log to end, which no other leader does.
 func (s *State) Rewound(end int64, now time.Time) {
 	// The followers' offsets were those of the removed records, and would commit the ones that replace them.

@@ -88,7 +88,7 @@ type Role struct {
 	LeadingSince int32
 	// Unclean is set in RoleElected if an unclean election has taken place since the replica began to wait.
 	Unclean bool
-	// Rewinds counts how often this replica has truncated its own log as the leader of a mirror; see State.Rewound.
+	// Rewinds rises before and after this replica truncates its own log as the leader of a mirror; see State.BeginRewind.
 	Rewinds int
 }
 

@@ -209,6 +209,13 @@ func (m MirrorLeader) truncate(change func(*log.Log) error) error {
 	p.roleMu.Lock()
 	err := m.check(p.Role())
 	if err == nil {
+		// The remote tier reads the role and the log without roleMu. It would take a shorter log in the same role for an old disk,
+		// and report a conflict.
+		p.mu.Lock()
+		p.state.BeginRewind()
+		p.role.Store(p.state.Role())
+		p.mu.Unlock()
+
 		err = change(p.log())
 		// Also after an error, which may have come when the records were already gone.
 		p.mu.Lock()

@@ -8,8 +8,12 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/tier"
 )
 
 // runUntilBlocked runs f on a new goroutine, and returns when f has finished or the Partition method of the given name
@@ -57,6 +61,34 @@ func TestALogWithoutEpochsIsTruncatedBeforeItsFollowerRoleIsPublished(t *testing
 	n.elect("t", 2)
 	if end := p.Positions().End; during != 0 || end != 0 || p.Role().LeaderEpoch != 1 {
 		t.Errorf("truncated to %d with leader epoch %d published, want 0 and 0", end, during)
+	}
+}
+
+// The remote tier takes no lock to read the role and the log. It would take a shorter log in the same role for an old disk, and
+// report a conflict with the backup.
+func TestTheLeaderOfAMirrorTruncatesInARoleOfItsOwn(t *testing.T) {
+	n := newNode(t)
+	n.create("t", 1)
+	n.mustProduce("t", 5)
+	link := metadata.MirrorLink{Name: "dr", SourceClusterID: "source"}
+	topic := metadata.MirroredTopic{ID: topicID("t"), Link: link.Name, SourceClusterID: link.SourceClusterID, State: extension.MirrorRewinding}
+	newEpoch := metadata.NewPartitionChange(topic.ID, 0)
+	newEpoch.Leader = 1
+	n.replay(link.Record(), topic.Record(), newEpoch)
+	p := n.partition("t")
+	observe := func() tier.Role { return tierRole(p.Role()) }
+
+	before := observe()
+	var during tier.Role
+	err := p.AsMirrorLeader(before.LeaderEpoch).truncate(func(l *log.Log) error {
+		during = observe()
+		return l.DiscardFrom(0, "test")
+	})
+	if err != nil {
+		t.Fatalf("the rewind has failed with %v, want success", err)
+	}
+	if after := observe(); during == before || during == after {
+		t.Errorf("the roles before, during and after the truncation are %+v, %+v and %+v, want three different roles", before, during, after)
 	}
 }
 

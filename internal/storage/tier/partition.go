@@ -74,7 +74,7 @@ type Role struct {
 	// MirrorStart is the log end offset at which the leader of a mirror took over. Its log cannot tell, because it has only
 	// the leader epochs of the source.
 	MirrorStart int64
-	// Rewinds counts how often the replica has truncated its own log as the leader of a mirror.
+	// Rewinds rises before and after the replica truncates its own log as the leader of a mirror.
 	Rewinds int
 }
 
