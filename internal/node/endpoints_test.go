@@ -75,7 +75,7 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 
 	fetch := func(what string, offset int64, last, requested int32) {
 		q.FetchOffset, q.LastFetchedEpoch, q.CurrentLeaderEpoch = offset, last, requested
-		got, err := l.Fetch(ctx, []replica.FollowQuery{q})
+		got, err := l.Fetch(ctx, []replica.FollowQuery{q}, nil)
 		switch {
 		case err != nil:
 			responses = append(responses, what+": "+err.Error())

@@ -95,8 +95,9 @@ type call struct {
 	id       int32
 	key      int16
 	flex     bool
-	recvBuf  *[]byte     // RequestInto's buffer, or nil
-	response chan []byte // receives the response body; closed on failure
+	recvBuf  *[]byte         // RequestInto's buffer, or nil
+	response chan []byte     // receives the response body; closed on failure
+	endWait  <-chan struct{} // LongPoll's channel, or nil
 }
 
 // Dial connects, negotiates API versions and authenticates. ctx bounds only these steps, not the life of the connection.
@@ -139,13 +140,8 @@ func (c *Conn) negotiate(ctx context.Context) error {
 	api, _ := wire.Lookup(wire.KeyApiVersions)
 	version := api.Max
 	for range 2 {
-		req := kmsg.NewPtrApiVersionsRequest()
-		req.Version = version
-		req.ClientSoftwareName, req.ClientSoftwareVersion = c.opts.SoftwareName, c.opts.SoftwareVersion
-		if c.opts.Broker != nil {
-			c.opts.Broker.AddTo(req)
-		}
-		body, err := c.roundTrip(ctx, req, nil)
+		req := c.apiVersionsRequest(version)
+		body, err := c.roundTrip(ctx, req, nil, nil)
 		if err != nil {
 			return err
 		}
@@ -179,6 +175,16 @@ func (c *Conn) negotiate(ctx context.Context) error {
 	return errors.New("the peer rejected the ApiVersions version that it advertised")
 }
 
+func (c *Conn) apiVersionsRequest(version int16) *kmsg.ApiVersionsRequest {
+	req := kmsg.NewPtrApiVersionsRequest()
+	req.Version = version
+	req.ClientSoftwareName, req.ClientSoftwareVersion = c.opts.SoftwareName, c.opts.SoftwareVersion
+	if c.opts.Broker != nil {
+		c.opts.Broker.AddTo(req)
+	}
+	return req
+}
+
 // PeerVersions returns the version range that the peer advertised for an API.
 func (c *Conn) PeerVersions(key int16) (minVersion, maxVersion int16, ok bool) {
 	r, ok := c.versions[key]
@@ -199,27 +205,35 @@ func (c *Conn) Failed() bool {
 // Request sends req at the highest common version and waits for the response. If ctx is done first, it returns
 // ctx.Err(); the connection stays open and the late response is discarded.
 func (c *Conn) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	return c.request(ctx, req, -1, nil)
+	return c.request(ctx, req, -1, nil, nil)
 }
 
 // RequestVersion is like Request with an explicit version.
 func (c *Conn) RequestVersion(ctx context.Context, req kmsg.Request, version int16) (kmsg.Response, error) {
-	return c.request(ctx, req, version, nil)
+	return c.request(ctx, req, version, nil, nil)
 }
 
 // RequestInto is like Request, but reads the response into *recvBuf, replacing it if it is too small. Byte fields of
 // the response alias the buffer. After an error, do not reuse the buffer until Close has returned.
 func (c *Conn) RequestInto(ctx context.Context, req kmsg.Request, recvBuf *[]byte) (kmsg.Response, error) {
-	return c.request(ctx, req, -1, recvBuf)
+	return c.request(ctx, req, -1, recvBuf, nil)
 }
 
-func (c *Conn) request(ctx context.Context, req kmsg.Request, want int16, recvBuf *[]byte) (kmsg.Response, error) {
+// LongPoll is like RequestInto, for a follower's Fetch. Once endWait is closed, it sends an ApiVersions request after req, and
+// continues to wait for the response to req. A Stele leader then responds at once. Kafka responds after the usual wait.
+func (c *Conn) LongPoll(ctx context.Context, req kmsg.Request, recvBuf *[]byte, endWait <-chan struct{}) (kmsg.Response, error) {
+	return c.request(ctx, req, -1, recvBuf, endWait)
+}
+
+func (c *Conn) request(
+	ctx context.Context, req kmsg.Request, want int16, recvBuf *[]byte, endWait <-chan struct{},
+) (kmsg.Response, error) {
 	version, err := c.pick(req, want)
 	if err != nil {
 		return nil, err
 	}
 	req.SetVersion(version)
-	body, err := c.roundTrip(ctx, req, recvBuf)
+	body, err := c.roundTrip(ctx, req, recvBuf, endWait)
 	if err != nil {
 		return nil, err
 	}
@@ -257,8 +271,9 @@ func (c *Conn) pick(req kmsg.Request, want int16) (int16, error) {
 }
 
 // roundTrip sends req at its current version and returns the response body.
-func (c *Conn) roundTrip(ctx context.Context, req kmsg.Request, recvBuf *[]byte) ([]byte, error) {
+func (c *Conn) roundTrip(ctx context.Context, req kmsg.Request, recvBuf *[]byte, endWait <-chan struct{}) ([]byte, error) {
 	call := newCall(req, recvBuf)
+	call.endWait = endWait
 	if err := c.send(ctx, call, req); err != nil {
 		return nil, err
 	}
@@ -276,9 +291,21 @@ func (c *Conn) await(ctx context.Context, call *call) ([]byte, error) {
 			return nil, c.failure()
 		}
 		return body, nil
+	case <-call.endWait:
+		call.endWait = nil
+		if err := c.sendApiVersions(ctx); err != nil {
+			return nil, err
+		}
+		return c.await(ctx, call)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+}
+
+// sendApiVersions sends a request that has no effect. Its response is discarded.
+func (c *Conn) sendApiVersions(ctx context.Context) error {
+	req := c.apiVersionsRequest(c.features.Version)
+	return c.send(ctx, newCall(req, nil), req)
 }
 
 func (c *Conn) send(ctx context.Context, call *call, req kmsg.Request) error {

@@ -361,13 +361,16 @@ var errCutOff = errors.New("the follower is cut off")
 
 func (followedBroker) Close() {}
 
-func (f followedBroker) Fetch(ctx context.Context, requested []replica.FollowQuery) ([]replica.Followed, error) {
+func (f followedBroker) Fetch(
+	ctx context.Context, requested []replica.FollowQuery, endWait <-chan struct{},
+) ([]replica.Followed, error) {
 	if f.follower.cutOff.Load() {
 		return nil, errCutOff
 	}
 	q := requested[0]
 	result := f.leader.Fetch(ctx, replica.FetchRequest{
 		ReplicaID: f.follower.id, ReplicaEpoch: -1, Version: 17, MinBytes: 1, MaxBytes: 1 << 20, MaxWait: 500 * time.Millisecond,
+		EndWait: endWait,
 		Partitions: []replica.FetchPartition{{
 			Topic: q.Topic, CurrentLeaderEpoch: q.CurrentLeaderEpoch, FetchOffset: q.FetchOffset,
 			LastFetchedEpoch: q.LastFetchedEpoch, LogStartOffset: q.LogStart, LastBatch: q.LastBatch, MaxBytes: 1 << 20,

@@ -26,7 +26,7 @@ type fixedLeader struct {
 
 func (fixedLeader) Close() {}
 
-func (fixedLeader) Fetch(ctx context.Context, _ []FollowQuery) ([]Followed, error) {
+func (fixedLeader) Fetch(ctx context.Context, _ []FollowQuery, _ <-chan struct{}) ([]Followed, error) {
 	<-ctx.Done()
 	return nil, ctx.Err()
 }

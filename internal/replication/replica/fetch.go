@@ -39,6 +39,8 @@ type FetchRequest struct {
 	RackID             string // of a consumer, "" unknown
 	Client             uint64 // identifies the connection; see tier.Query
 	Partitions         []FetchPartition
+	// EndWait, unless nil, ends the wait as if MaxWait had elapsed.
+	EndWait <-chan struct{}
 	// SkipEmpty is set for a client that may fail on batches without records; see log.View.ReadPastEmpty.
 	SkipEmpty bool
 	// HideFinalGap is set for an application. It makes a log that ends with a gap appear to end before it; see
@@ -242,6 +244,8 @@ func (m *Manager) awaitRecords(ctx context.Context, req *FetchRequest, res *Fetc
 		case <-m.throttleTimer(res, watches):
 		case <-res.remoteTimer():
 		case <-timer.C:
+			expired = true
+		case <-req.EndWait:
 			expired = true
 		case <-activated:
 			res.Interrupted = true

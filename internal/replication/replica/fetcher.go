@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 )
@@ -17,13 +18,13 @@ import (
 // often only slightly behind on metadata.
 const firstBackoff = 20 * time.Millisecond
 
-// A long-polling fetch is interrupted to add partitions. That costs the connection and the fetch session, and the next
-// request lists all partitions. While partitions keep being added, the time between interruptions therefore doubles from
-// interruptInterval to maxInterruptInterval. Otherwise no fetch might complete, and the other partitions would not be copied.
-const (
-	interruptInterval    = 50 * time.Millisecond
-	maxInterruptInterval = 2 * time.Second
-)
+// endWaitDelay is how long a fetcher collects changes of its partitions, which come in bursts, before it asks the leader to
+// respond at once.
+const endWaitDelay = time.Millisecond
+
+// abandonDelay is how long a fetch may still take after the fetcher has asked the leader to respond at once. It is above the
+// default replica.fetch.wait.max.ms, for which a leader of Kafka or of Stele 0.1.0 waits regardless.
+const abandonDelay = 2 * time.Second
 
 // fetchers manages the replica fetcher goroutines, num.replica.fetchers per leader.
 type fetchers struct {
@@ -160,16 +161,14 @@ type fetcher struct {
 	m   *Manager
 	key fetcherKey
 
-	mu            sync.Mutex
-	parts         map[*Partition]*fetchState
-	wake          chan struct{} // signalled when parts changes
-	interval      time.Duration // backoff after the last failed request
-	lastError     string        // last logged request error
-	lastInterrupt time.Time     // when a fetch was last interrupted
-	interruptGap  time.Duration // the least time from then to the next interruption
-	replan        bool          // parts, or the state of one, has changed since plan was made
-	awaited       awaited       // see Links
-	awaitedSince  time.Time
+	mu           sync.Mutex
+	parts        map[*Partition]*fetchState
+	wake         chan struct{} // signalled when parts changes
+	interval     time.Duration // backoff after the last failed request
+	lastError    string        // last logged request error
+	replan       bool          // parts, or the state of one, has changed since plan was made
+	awaited      awaited       // see Links
+	awaitedSince time.Time
 
 	// These are used by the fetcher's goroutine only.
 	plan     fetchPlan
@@ -265,7 +264,8 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 	f.plan.touched = nil
 	deferred := f.plan.fetchAfter(f.deferred)
 	f.deferred = nil
-	fetching, interrupt := context.WithCancel(ctx)
+	fetching, abandon := context.WithCancel(ctx)
+	endWait := make(chan struct{})
 	done := make(chan struct{})
 	// The records of the previous response are appended while the leader serves this request.
 	go func() {
@@ -273,15 +273,15 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 		for i := range deferred {
 			deferred[i].apply()
 		}
-		f.interruptOnChange(fetching, interrupt, next)
+		f.endFetchOnChange(fetching, next, endWait, abandon)
 	}()
 	f.await(awaitsLeader)
-	responses, err := leader.Fetch(fetching, f.plan.queries)
+	responses, err := leader.Fetch(fetching, f.plan.queries, endWait)
 	if err == nil {
 		f.await(awaitsDisk)
 	}
-	interrupted := fetching.Err() != nil
-	interrupt()
+	abandoned := fetching.Err() != nil
+	abandon()
 	<-done
 	for _, t := range deferred {
 		f.finish(ctx, leader, t)
@@ -292,8 +292,8 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 		}
 	}
 	if err != nil {
-		// An interruption is this fetcher's own doing, and the next request follows at once.
-		if !interrupted {
+		// The fetcher has abandoned the request itself, so the next request follows at once.
+		if !abandoned {
 			f.leaderFailed(ctx, err)
 		}
 		return true
@@ -321,35 +321,45 @@ func (f *fetcher) idle(ctx context.Context, next time.Time) {
 	}
 }
 
-// interruptOnChange cancels a long-polling fetch when the partition set changes or a partition's backoff ends.
-func (f *fetcher) interruptOnChange(ctx context.Context, interrupt func(), next time.Time) {
+// endFetchOnChange ends a long-polling fetch when the fetcher's partitions change, or when a partition's backoff ends at next.
+// It returns once ctx, the context of that fetch, is done.
+//
+// It asks the leader to respond by closing endWait, and calls abandon only if the leader does not. An abandoned fetch costs the
+// connection and the fetch session. With TLS and SASL, each new connection would hold up all partitions of the fetcher for
+// several round trips and signatures, again and again while replicas or leaders move.
+func (f *fetcher) endFetchOnChange(ctx context.Context, next time.Time, endWait chan<- struct{}, abandon func()) {
 	var due <-chan time.Time
 	if !next.IsZero() {
 		timer := time.NewTimer(until(f.m.now(), next))
 		defer timer.Stop()
 		due = timer.C
 	}
+	changed := false
 	select {
 	case <-ctx.Done():
 		return
 	case <-due:
 	case <-f.wake:
+		changed = true
 	}
-	// Partitions are usually added in bursts; coalesce them.
-	pause := time.NewTimer(max(time.Millisecond, f.interruptGap-time.Since(f.lastInterrupt)))
-	defer pause.Stop()
-	select {
-	case <-ctx.Done():
-		// The fetch has ended by itself. The signal that was taken above is put back for the next wait.
-		f.wakeUp()
-	case <-pause.C:
-		if burstHasEnded := time.Since(f.lastInterrupt) > 2*maxInterruptInterval; burstHasEnded {
-			f.interruptGap = 0
+	if chans.Sleep(ctx, endWaitDelay) {
+		close(endWait)
+	}
+	if !changed {
+		// The backoff of a partition that keeps failing ends every second. If that abandoned the fetch, a large response would
+		// never arrive over a slow network.
+		select {
+		case <-ctx.Done():
+			return
+		case <-f.wake:
 		}
-		f.interruptGap = backoff.Next(f.interruptGap, interruptInterval, maxInterruptInterval)
-		f.lastInterrupt = time.Now()
-		interrupt()
 	}
+	if chans.Sleep(ctx, abandonDelay) {
+		// The connection may lead to a machine that is gone, and would otherwise be kept for replica.socket.timeout.ms.
+		abandon()
+	}
+	// If the fetch has failed, the change must also end the backoff that follows.
+	f.wakeUp()
 }
 
 // leaderFailed logs a request-level failure and backs off.

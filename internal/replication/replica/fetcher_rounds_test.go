@@ -11,7 +11,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
@@ -30,6 +29,10 @@ type scriptedLeader struct {
 	handled  []FollowEvent
 	// open counts the current connections, opened all of them, and mostOpen the most at once.
 	open, opened, mostOpen int
+	// abandoned counts the fetches that the follower has canceled.
+	abandoned int
+	// ignoresEndWait makes the leader behave like a leader of Kafka, or like a leader that hangs.
+	ignoresEndWait bool
 }
 
 type scriptedReply struct {
@@ -68,7 +71,7 @@ func (l *scriptedLeader) Close() {
 	l.open--
 }
 
-func (l *scriptedLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error) {
+func (l *scriptedLeader) Fetch(ctx context.Context, requested []FollowQuery, endWait <-chan struct{}) ([]Followed, error) {
 	var positions []string
 	for _, q := range requested {
 		positions = append(positions, fmt.Sprintf("%s@%d", q.Topic, q.FetchOffset))
@@ -76,11 +79,19 @@ func (l *scriptedLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]
 	l.mu.Lock()
 	l.requests = append(l.requests, strings.Join(positions, " "))
 	l.latest = slices.Clone(requested)
+	if l.ignoresEndWait {
+		endWait = nil
+	}
 	l.mu.Unlock()
 	select {
 	case reply := <-l.replies:
 		return reply.responses, reply.err
+	case <-endWait:
+		return nil, nil
 	case <-ctx.Done():
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.abandoned++
 		return nil, ctx.Err()
 	}
 }
@@ -121,9 +132,9 @@ func (l *scriptedLeader) wantRetry(d time.Duration, want string) {
 	l.wantRequests(time.Microsecond, want)
 }
 
-// forget lets interruptions end, and discards the fetches so far.
+// forget lets the follower send the fetch for its latest changes, and discards the fetches so far.
 func (l *scriptedLeader) forget() {
-	settle(2 * interruptInterval)
+	settle(100 * time.Millisecond)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.requests = nil
@@ -135,6 +146,15 @@ func (l *scriptedLeader) wantConnections(open, opened int) {
 	defer l.mu.Unlock()
 	if l.open != open || l.opened != opened {
 		l.t.Errorf("%d of %d connections are open, want %d of %d", l.open, l.opened, open, opened)
+	}
+}
+
+func (l *scriptedLeader) wantAbandoned(want int) {
+	l.t.Helper()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.abandoned != want {
+		l.t.Errorf("%d fetches were abandoned, want %d", l.abandoned, want)
 	}
 }
 
@@ -159,35 +179,49 @@ func errorFor(topic string, err error) Followed {
 	return Followed{TopicID: topicID(topic), FollowResponse: partitionstate.FollowResponse{Err: err}}
 }
 
-func TestNewPartitionsInterruptAFetchAtALimitedRate(t *testing.T) {
+func TestNewPartitionsEndAFetchWithoutAbandoningIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, leader := following(t, "c")
 		n.create("b", 1, 2, 1)
-		leader.wantRetry(time.Millisecond, "b@0 c@0")
-		leader.wantRequests(10 * time.Millisecond)
+		leader.wantRetry(endWaitDelay, "b@0 c@0")
 		n.create("a", 1, 2, 1)
-		leader.wantRetry(interruptInterval-10*time.Millisecond, "a@0 b@0 c@0")
+		leader.wantRetry(endWaitDelay, "a@0 b@0 c@0")
 		n.setISR("a", 2)
 		n.m.fetchers.resize(1)
-		leader.wantRequests(time.Second)
+		leader.wantRequests(2 * abandonDelay)
+		leader.wantAbandoned(0)
+	})
+}
+
+func TestAFetchIsAbandonedOnlyIfTheLeaderDoesNotRespondSoonAfterAChange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leader := newScriptedLeader(t)
+		leader.ignoresEndWait = true
+		n := newNode(t, leader.serve)
+		n.create("c", 1, 2, 1)
+		leader.forget()
+		n.create("b", 1, 2, 1)
+		leader.wantRequests(500 * time.Millisecond)
+		leader.respond()
+		leader.wantRequests(2*abandonDelay, "b@0 c@0")
+		leader.wantAbandoned(0)
+		n.create("a", 1, 2, 1)
+		leader.wantRetry(endWaitDelay+abandonDelay, "a@0 b@0 c@0")
+		leader.wantAbandoned(1)
 		n.wantLogged(0, "fetch from leader failed")
 	})
 }
 
-func TestAStreamOfNewPartitionsLeavesAFetchTimeToComplete(t *testing.T) {
+func TestTheEndOfABackoffDoesNotAbandonASlowFetch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, leader := following(t, "t")
-		const added, every = 100, 30 * time.Millisecond
-		for i := range added {
-			n.createWithID(fmt.Sprint("new-", i), kafka.UUID{9, byte(i)}, 1, 2, 1)
-			settle(every)
-		}
+		n, leader := following(t, "a", "b")
 		leader.mu.Lock()
-		defer leader.mu.Unlock()
-		// The pauses are 0, 50, 100, 200, 400, 800 and 1,600 ms.
-		if fetches := len(leader.requests); fetches > 7 {
-			t.Errorf("%d fetches were interrupted in %v, want at most 7", fetches, added*every)
-		}
+		leader.ignoresEndWait = true
+		leader.mu.Unlock()
+		leader.respond(errorFor("a", partitionstate.ErrNotLeaderOrFollower))
+		leader.wantRequests(5*abandonDelay, "b@0")
+		n.create("c", 1, 2, 1)
+		leader.wantRetry(abandonDelay, "a@0 b@0 c@0")
 	})
 }
 
@@ -284,7 +318,6 @@ func TestFailingPartitionBacksOffAloneAndRejoinsOnTime(t *testing.T) {
 				leader.respond(errorFor("a", partitionstate.ErrNotLeaderOrFollower))
 				leader.wantRequests(0, "b@0")
 				leader.wantRetry(pause+time.Millisecond, "a@0 b@0")
-				settle(3 * maxInterruptInterval) // so that the interruptions are no burst
 			}
 			n.wantLogged(outage, "replica fetch failed; backing off")
 			leader.respond(Followed{TopicID: topicID("a")})

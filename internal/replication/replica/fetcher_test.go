@@ -33,8 +33,6 @@ type fakeLeader struct {
 	unknownOffsets bool
 	// most limits a response's bytes; 0 is unlimited.
 	most int
-	// interrupted counts canceled fetches.
-	interrupted int
 }
 
 func (l *fakeLeader) Close() {}
@@ -51,12 +49,13 @@ func (l *fakeLeader) setDown(err error) {
 	l.down = err
 }
 
-func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error) {
+func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery, endWait <-chan struct{}) ([]Followed, error) {
 	if err := l.failure(); err != nil {
 		return nil, err
 	}
 	req := FetchRequest{
 		ReplicaID: 2, ReplicaEpoch: 20, Version: 17, MinBytes: 1, MaxBytes: 10 << 20, MaxWait: 500 * time.Millisecond,
+		EndWait: endWait,
 	}
 	l.mu.Lock()
 	for _, q := range requested {
@@ -72,11 +71,6 @@ func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 	l.mu.Unlock()
 	res := l.leader.m.Fetch(ctx, req)
 	defer res.Release()
-	if ctx.Err() != nil {
-		l.mu.Lock()
-		l.interrupted++
-		l.mu.Unlock()
-	}
 	var out []Followed
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
@@ -499,22 +493,6 @@ func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 		p.line.mu.Unlock()
 		settle(3 * time.Second)
 		p.same(t)
-	})
-}
-
-// A fetch is interrupted only for partitions that it does not include, because each interruption drops the connection
-// and session.
-func TestFetchIsInterruptedOnlyForNewPartitions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := newPair(t)
-		p.l.create("t", 1, 1, 2)
-		p.f.create("t", 1, 1, 2)
-		settle(time.Second)
-		p.line.mu.Lock()
-		defer p.line.mu.Unlock()
-		if p.line.interrupted > 0 {
-			t.Errorf("%d fetches were given up", p.line.interrupted)
-		}
 	})
 }
 

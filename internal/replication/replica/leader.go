@@ -15,8 +15,9 @@ import (
 type Leader interface {
 	// Fetch long-polls for records at the given positions, which it must not retain. Repeated calls must not starve
 	// any partition. Unchanged partitions may be omitted. The error applies to the whole request. Records are valid
-	// until the next call or, if any partition is Behind, the one after it. Canceling ctx abandons the request.
-	Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error)
+	// until the next call or, if any partition is Behind, the one after it. Closing endWait, which may be nil, asks the
+	// leader to respond without waiting for records. Canceling ctx abandons the request, and with it the connection.
+	Fetch(ctx context.Context, requested []FollowQuery, endWait <-chan struct{}) ([]Followed, error)
 	// Offset returns the offset and epoch for LatestTimestamp, EarliestTimestamp, EarliestLocalTimestamp or
 	// EarliestPendingUploadTimestamp. Either may be -1 (unknown).
 	Offset(ctx context.Context, q FollowQuery, timestamp int64) (partitionstate.OffsetAndEpoch, error)

@@ -21,12 +21,12 @@ func (m *Manager) Local() Leader { return localLeader{m} }
 func (l localLeader) Close() {}
 
 // Fetch implements Leader.
-func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error) {
+func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery, endWait <-chan struct{}) ([]Followed, error) {
 	// Under a low quota, one large fetch would be followed by a long pause.
 	most := l.m.moveRate.limit(localMaxBytes)
 	req := FetchRequest{
 		ReplicaID: partitionstate.FutureReplicaID, ReplicaEpoch: -1, Version: followerFetchVersion,
-		MinBytes: 1, MaxBytes: most, MaxWait: localWait,
+		MinBytes: 1, MaxBytes: most, MaxWait: localWait, EndWait: endWait,
 	}
 	for _, q := range requested {
 		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID,

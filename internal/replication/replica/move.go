@@ -304,7 +304,7 @@ func (mv *move) round(ctx context.Context, future *log.Log) (partitionstate.Foll
 			return partitionstate.FollowIgnore, nil
 		}
 	}
-	responses, err := mv.source.Fetch(ctx, []FollowQuery{q})
+	responses, err := mv.source.Fetch(ctx, []FollowQuery{q}, nil)
 	if err != nil || len(responses) != 1 {
 		return partitionstate.FollowBackoff, err
 	}

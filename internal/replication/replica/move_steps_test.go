@@ -429,7 +429,7 @@ type cannedSource struct {
 	responses []Followed
 }
 
-func (s cannedSource) Fetch(context.Context, []FollowQuery) ([]Followed, error) {
+func (s cannedSource) Fetch(context.Context, []FollowQuery, <-chan struct{}) ([]Followed, error) {
 	return s.responses, s.err
 }
 
@@ -473,7 +473,7 @@ func TestLocalFetchReturnsTheErrorOfAnyRead(t *testing.T) {
 			n.create("t", 1)
 			n.mustProduce("t", 1)
 			fault.Add(vfs.Rule{Kind: vfs.OpRead, Skip: skip, Err: syscall.EIO})
-			responses, err := n.m.Local().Fetch(t.Context(), []FollowQuery{{Topic: "t"}})
+			responses, err := n.m.Local().Fetch(t.Context(), []FollowQuery{{Topic: "t"}}, nil)
 			if err == nil {
 				err = responses[0].Err
 			}

@@ -50,6 +50,10 @@ type movedLog struct {
 // leader.
 const movedLogPatience = 5 * time.Minute
 
+// movedLogLinger is how long the connections to the leaders stay open after the last comparison. The balancer moves replicas
+// every second, and a connection with TLS and SASL costs far more than a comparison.
+const movedLogLinger = 10 * time.Second
+
 // StuckMove is a reassigned replica whose log stays on the disk, because it cannot be compared with the leader's.
 type StuckMove struct {
 	Topic     string
@@ -150,28 +154,40 @@ func (m *Manager) reviewMovedLogs(img *metadata.Image) {
 
 // compareMovedLogs disposes of moved logs as their leaders respond, until ctx is done.
 func (m *Manager) compareMovedLogs(ctx context.Context) {
+	leaders := map[int32]Leader{}
+	disconnect := func() {
+		for _, leader := range leaders {
+			leader.Close()
+		}
+		clear(leaders)
+	}
+	defer disconnect()
 	var pause time.Duration
-	var retry <-chan time.Time
+	var retry, unused <-chan time.Time
 	for {
 		select {
 		case <-ctx.Done():
 			return
+		case <-unused:
+			disconnect()
+			continue
 		case <-m.moved.added:
 			pause = 0
 		case <-retry:
 		}
 		retry = nil
-		if !m.compareMovedLogsOnce(ctx) {
+		if !m.compareMovedLogsOnce(ctx, leaders) {
 			pause = backoff.Next(pause, firstBackoff, m.o.FetchBackoff)
 			retry = time.After(pause)
 		}
+		unused = time.After(movedLogLinger)
 	}
 }
 
-// compareMovedLogsOnce asks about each moved log once, and reports whether all were answered.
-func (m *Manager) compareMovedLogsOnce(ctx context.Context) (done bool) {
+// compareMovedLogsOnce asks about each moved log once, and reports whether all were answered. It adds the connections that
+// it opens to leaders, by broker ID.
+func (m *Manager) compareMovedLogsOnce(ctx context.Context, leaders map[int32]Leader) (done bool) {
 	done = true
-	leaders := map[int32]Leader{}
 	failed := map[int32]error{} // so that a hung leader costs one timeout
 	for _, moved := range m.moved.sorted() {
 		a, exists := assignmentOf(m.image.Load(), moved.name)
@@ -191,7 +207,6 @@ func (m *Manager) compareMovedLogsOnce(ctx context.Context) (done bool) {
 		}
 		if leaders[id] == nil {
 			leaders[id] = m.o.Leader(id)
-			defer leaders[id].Close()
 		}
 		sharedEnd, err := m.sharedEnd(ctx, moved, leaders[id], a.state)
 		if err != nil {

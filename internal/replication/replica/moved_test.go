@@ -132,6 +132,46 @@ func TestAMovedReplicaKeepsItsLogWithoutServingItUntilTheLeaderResponds(t *testi
 	})
 }
 
+// countedLeader counts the connections to a leader that are open, and all that were opened.
+type countedLeader struct {
+	Leader
+	open, opened atomic.Int32
+}
+
+func (l *countedLeader) connect(int32) Leader {
+	l.open.Add(1)
+	l.opened.Add(1)
+	return l
+}
+
+func (l *countedLeader) Close() { l.open.Add(-1) }
+
+func TestTheComparisonsOfASeriesOfMovesShareOneConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		epochs, err := leaderepoch.New(leaderepoch.Entry{Epoch: 0})
+		if err != nil {
+			t.Fatal(err)
+		}
+		leader := &countedLeader{Leader: &historyLeader{epochs: epochs}}
+		n := newNode(t, func(o *Options) { o.Leader = leader.connect })
+		for range 20 {
+			n.create("t", 1)
+			n.mustProduce("t", 3)
+			n.moveTo(2)
+			n.wantLogOnDisk(false)
+			n.deleteTopic("t")
+			settle(time.Second)
+		}
+		if opened := leader.opened.Load(); opened != 1 {
+			t.Errorf("20 moves have opened %d connections, want 1", opened)
+		}
+		settle(movedLogLinger)
+		if open := leader.open.Load(); open != 0 {
+			t.Errorf("%d connections are open %v after the last move, want none", open, movedLogLinger)
+		}
+	})
+}
+
 func TestAReplicaThatIsMovedBackBeforeTheComparisonGetsItsLogAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, leader, _ := movingNode(t, leaderepoch.Entry{Epoch: 3})

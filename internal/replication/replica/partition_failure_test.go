@@ -134,7 +134,7 @@ func TestFollowerThatFailsToTruncateALogWithoutEpochsDoesNotFetch(t *testing.T) 
 		n.must(errors.Join(err, l.Close()))
 		n.elect("t", 2)
 		n.wantLogged(1, "failed to truncate a log without leader epochs")
-		leader.wantRequests(interruptInterval, "other@0")
+		leader.wantRequests(2*abandonDelay, "other@0")
 	})
 }
 
@@ -166,7 +166,7 @@ func TestStaleStateOfAPartitionHasNoEffect(t *testing.T) {
 		n.m.Apply(followed, nil)
 		n.m.Apply(led, nil)
 		n.wantEvents()
-		leader.wantRequests(interruptInterval)
+		leader.wantRequests(2 * abandonDelay)
 		if wakeups != 0 {
 			t.Errorf("a waiter was woken %d times, want 0", wakeups)
 		}
@@ -251,7 +251,7 @@ func TestCanceledLocalFetchFails(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := fixtureF1(t).m.Local().Fetch(ctx, []FollowQuery{{Topic: "t"}}); err != context.Canceled {
+	if _, err := fixtureF1(t).m.Local().Fetch(ctx, []FollowQuery{{Topic: "t"}}, nil); err != context.Canceled {
 		t.Errorf("the fetch returns %v, want %q", err, context.Canceled)
 	}
 }

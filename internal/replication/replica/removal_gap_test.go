@@ -18,9 +18,9 @@ type leaderWithLateEpoch struct {
 	responded atomic.Bool
 }
 
-func (l *leaderWithLateEpoch) Fetch(ctx context.Context, queries []FollowQuery) ([]Followed, error) {
+func (l *leaderWithLateEpoch) Fetch(ctx context.Context, queries []FollowQuery, endWait <-chan struct{}) ([]Followed, error) {
 	if len(queries) == 0 || l.responded.Swap(true) {
-		return l.historyLeader.Fetch(ctx, queries)
+		return l.historyLeader.Fetch(ctx, queries, endWait)
 	}
 	return []Followed{{TopicID: queries[0].TopicID, HighWatermark: 18, Records: chain([2]int64{l.next, 3})}}, nil
 }

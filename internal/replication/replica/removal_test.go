@@ -110,7 +110,7 @@ func (c *compacted) fetch() error {
 	c.t.Helper()
 	p := c.f.partition("t")
 	q, _ := p.followQuery(1)
-	responses, err := (&fakeLeader{leader: c.leaders[c.source], most: 1}).Fetch(c.t.Context(), []FollowQuery{q})
+	responses, err := (&fakeLeader{leader: c.leaders[c.source], most: 1}).Fetch(c.t.Context(), []FollowQuery{q}, nil)
 	if err == nil {
 		_, err = p.applyFetched(q, &responses[0])
 	}

@@ -104,6 +104,10 @@ func (a *brokerAPI) fetch(
 	if !r.FromBroker() {
 		query.Turn = r.ReadTurn
 	}
+	if session.Follower {
+		// A follower sends another request only to end this one, because it has other partitions to fetch by now.
+		query.EndWait = r.NextWaiting()
+	}
 	ctx := r.Context()
 	r.StartClock()
 	for {

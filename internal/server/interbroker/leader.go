@@ -102,14 +102,14 @@ func (l *leaderEndpoint) resetSession() { l.epoch, l.sent = 0, nil }
 func (l *leaderEndpoint) forgetSession() { l.session, l.epoch, l.sent = 0, 0, nil }
 
 func (l *leaderEndpoint) request(
-	ctx context.Context, req kmsg.Request, wait time.Duration, buf *[]byte,
+	ctx context.Context, req kmsg.Request, wait time.Duration, buf *[]byte, endWait <-chan struct{},
 ) (kmsg.Response, error) {
 	if err := l.connect(ctx); err != nil {
 		return nil, err
 	}
 	limited, cancel := context.WithTimeout(ctx, wait+l.o.SocketTimeout)
 	defer cancel()
-	resp, err := l.link.Current().RequestInto(limited, req, buf)
+	resp, err := l.link.Current().LongPoll(limited, req, buf, endWait)
 	if err != nil {
 		l.Close() // the abandoned response would block the next request
 		return nil, err
@@ -119,11 +119,13 @@ func (l *leaderEndpoint) request(
 }
 
 // Fetch implements replica.Leader.
-func (l *leaderEndpoint) Fetch(ctx context.Context, requested []replica.FollowQuery) ([]replica.Followed, error) {
+func (l *leaderEndpoint) Fetch(
+	ctx context.Context, requested []replica.FollowQuery, endWait <-chan struct{},
+) ([]replica.Followed, error) {
 	if err := l.connect(ctx); err != nil {
 		return nil, err
 	}
-	resp, err := l.request(ctx, l.fetchRequest(requested), l.o.MaxWait, &l.buf)
+	resp, err := l.request(ctx, l.fetchRequest(requested), l.o.MaxWait, &l.buf, endWait)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +153,7 @@ func (l *leaderEndpoint) Read(ctx context.Context, q replica.FollowQuery) (repli
 	t := kmsg.NewFetchRequestTopic()
 	t.Topic, t.TopicID, t.Partitions = q.Topic, q.TopicID, append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp, err := l.request(ctx, req, 0, nil)
+	resp, err := l.request(ctx, req, 0, nil, nil)
 	if err != nil {
 		return replica.Followed{}, err
 	}
@@ -296,7 +298,7 @@ func (l *leaderEndpoint) Offset(
 	t := kmsg.NewListOffsetsRequestTopic()
 	t.Topic, t.Partitions = q.Topic, append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp, err := l.request(ctx, req, 0, nil)
+	resp, err := l.request(ctx, req, 0, nil, nil)
 	if err != nil {
 		return unknown, fmt.Errorf("%w: %w", partitionstate.ErrLeaderFailed, err)
 	}
@@ -323,7 +325,7 @@ func (l *leaderEndpoint) EndOffset(
 	t := kmsg.NewOffsetForLeaderEpochRequestTopic()
 	t.Topic, t.Partitions = q.Topic, append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp, err := l.request(ctx, req, 0, nil)
+	resp, err := l.request(ctx, req, 0, nil, nil)
 	if err != nil {
 		return unknown, fmt.Errorf("%w: %w", partitionstate.ErrLeaderFailed, err)
 	}

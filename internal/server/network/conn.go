@@ -95,6 +95,8 @@ type conn struct {
 	throttle connThrottle
 	activity connActivity
 
+	nextWaiting chan struct{} // see Request.NextWaiting
+
 	out       []byte // responses buffered by the reader
 	responder sync.WaitGroup
 
@@ -112,7 +114,7 @@ func (s *Server) newConn(ln *listener, nc net.Conn, ip net.IP) *conn {
 	c := &conn{
 		srv: s, ln: ln, nc: nc, remote: nc.RemoteAddr().String(), ip: ip, id: s.nextConn.Add(1),
 		r:        bufio.NewReaderSize(nc, smallBuffer),
-		progress: make(chan struct{}, 1), forgotten: make(chan struct{}),
+		progress: make(chan struct{}, 1), nextWaiting: make(chan struct{}, 1), forgotten: make(chan struct{}),
 		identity: authn.Identity{Principal: security.Anonymous}, owner: ownerOf(security.Anonymous, ip),
 	}
 	c.ctx, c.kill = context.WithCancelCause(context.Background())
@@ -412,8 +414,13 @@ func (c *conn) enter(key int16) (muted time.Duration, ok bool) {
 		overlap := key == wire.KeyProduce && c.lastKey == key && c.inFlight < c.srv.opts.MaxInFlight &&
 			c.held < c.srv.opts.MaxInFlightBytes
 		if !overlap {
+			chans.Notify(c.nextWaiting)
 			return 0, false
 		}
+	}
+	select {
+	case <-c.nextWaiting: // the signal was meant for the previous request
+	default:
 	}
 	c.inFlight++
 	c.lastKey = key

@@ -125,6 +125,9 @@ func (r *Request) DetachedContext() context.Context {
 // OnDisconnect runs f on its own goroutine when the request's connection closes, unless stop is called first.
 func (r *Request) OnDisconnect(f func()) (stop func() bool) { return context.AfterFunc(r.conn.ctx, f) }
 
+// NextWaiting returns a channel that is signalled once the client has sent another request, which must wait for this request.
+func (r *Request) NextWaiting() <-chan struct{} { return r.conn.nextWaiting }
+
 // Logger returns the server's logger.
 func (r *Request) Logger() *slog.Logger { return r.conn.srv.log }
 

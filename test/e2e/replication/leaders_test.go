@@ -500,3 +500,31 @@ func TestReplicasAgreeAfterFastLeaderChanges(t *testing.T) {
 		t.Errorf("only %d records were acknowledged", len(acked))
 	}
 }
+
+// With TLS and SASL, each new connection of a follower holds up the writes to all its partitions.
+func TestAFollowerCopiesNewPartitionsAtOnceOverTheSameConnection(t *testing.T) {
+	t.Parallel()
+	// A write to a new partition would time out if the follower's previous fetch had to end by itself.
+	c := newCluster(t, 2, "replica.fetch.wait.max.ms=25000")
+	createAndWrite := func(topic string) {
+		c.create(topic, []int32{1, 2}, "min.insync.replicas=2")
+		c.mustProduce(1, topic, -1, "v", 0, 1)
+	}
+	accepted := func() int {
+		count, err := strconv.Atoi(c.brokers[1].metric(`stele_client_software_total{name="stele",version="0"}`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return count
+	}
+	createAndWrite("first")
+	before := accepted()
+	const topics = 16
+	for i := range topics {
+		createAndWrite(fmt.Sprint("t", i))
+	}
+	// The brokers' pings may still open a few connections.
+	if opened := accepted() - before; opened >= topics/2 {
+		t.Errorf("brokers have opened %d connections for %d new partitions, want fewer than %d", opened, topics, topics/2)
+	}
+}

@@ -19,12 +19,14 @@ type tierPeer struct {
 
 func (p tierPeer) Close() {}
 
-func (p tierPeer) Fetch(ctx context.Context, requested []replica.FollowQuery) ([]replica.Followed, error) {
+func (p tierPeer) Fetch(
+	ctx context.Context, requested []replica.FollowQuery, endWait <-chan struct{},
+) ([]replica.Followed, error) {
 	source, err := p.source()
 	if err != nil {
 		return nil, err
 	}
-	responses, err := source.Fetch(ctx, requested)
+	responses, err := source.Fetch(ctx, requested, endWait)
 	if _, paused := p.source(); paused != nil {
 		return nil, paused
 	}

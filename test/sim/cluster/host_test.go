@@ -395,8 +395,8 @@ type badLeader struct {
 	rng *rand.Rand
 }
 
-func (b *badLeader) Fetch(ctx context.Context, asked []replica.FollowQuery) ([]replica.Followed, error) {
-	answers, err := b.Leader.Fetch(ctx, asked)
+func (b *badLeader) Fetch(ctx context.Context, asked []replica.FollowQuery, endWait <-chan struct{}) ([]replica.Followed, error) {
+	answers, err := b.Leader.Fetch(ctx, asked, endWait)
 	if late := time.Duration(b.l.lagging.Load()); late > 0 {
 		timer := time.NewTimer(late)
 		select {
