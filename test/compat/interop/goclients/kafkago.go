@@ -66,8 +66,10 @@ func fromSegmentio(m kafka.Message) record {
 	return r
 }
 
+// segmentioClient returns a client for one request of the test, so its metadata is fresh. MetadataTTL keeps its default: it is
+// also kafka-go's timeout for a Metadata request, and a short one fails on a busy machine.
 func segmentioClient(r request) (*kafka.Client, func()) {
-	transport := &kafka.Transport{ClientID: "interop", MetadataTTL: 100 * time.Millisecond}
+	transport := &kafka.Transport{ClientID: "interop"}
 	return &kafka.Client{
 		Addr: kafka.TCP(r.Bootstrap), Timeout: limit, Transport: transport,
 	}, transport.CloseIdleConnections
