@@ -134,7 +134,7 @@ func TestFollowerThatFailsToTruncateALogWithoutEpochsDoesNotFetch(t *testing.T) 
 		n.must(errors.Join(err, l.Close()))
 		n.elect("t", 2)
 		n.wantLogged(1, "failed to truncate a log without leader epochs")
-		leader.wantRequests(2*abandonDelay, "other@0")
+		leader.wantRequests(endWaitDelay, "other@0")
 	})
 }
 
