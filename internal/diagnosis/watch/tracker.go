@@ -53,6 +53,7 @@ type tracker struct {
 	progress   map[string]*progress // by the ID of an open incident
 	// explained has, by key, the latest check in which a finding was the consequence of another finding.
 	explained map[uint64]int
+	previous  []problem // of the check before the current one
 }
 
 // candidate is a problem that has not lasted long enough to be an incident.
@@ -81,6 +82,8 @@ func newTracker() *tracker {
 type problem struct {
 	rules.Problem
 	keys []uint64
+	// needsConfirmation delays a message about the problem until the next check.
+	needsConfirmation bool
 }
 
 // observe applies a check to the state. It returns the incidents that have opened, got worse or ended.
@@ -117,6 +120,7 @@ func (t *tracker) observe(state *state, o observation) (changed []extension.Inci
 			changed = append(changed, state.add(newIncident(p, c.started, o.now, state.relapses(p.keys, c.started))))
 		}
 	}
+	t.previous = problems
 	t.forget()
 	return changed
 }
@@ -129,7 +133,7 @@ func (t *tracker) problemsOf(r rules.Report) (problems []problem) {
 		}
 		// The text of a stranger must not reach anybody as part of a real problem either.
 		p.Consequences = slices.DeleteFunc(p.Consequences, func(f rules.Finding) bool { return f.Quiet })
-		problems = append(problems, problem{p, p.Keys()})
+		problems = append(problems, problem{Problem: p, keys: p.Keys(), needsConfirmation: t.needsConfirmation(p)})
 		for _, f := range p.Consequences {
 			for _, key := range f.Keys() {
 				// A crashing broker is also down, and both findings have the same key.
@@ -140,6 +144,27 @@ func (t *tracker) problemsOf(r rules.Report) (problems []problem) {
 		}
 	}
 	return problems
+}
+
+// needsConfirmation reports whether a warning has had another form in the previous check. A check that runs while a node
+// returns can find the broker back and its controller not yet. A message would then advise to start a node that is running.
+func (t *tracker) needsConfirmation(p rules.Problem) bool {
+	if p.Severity == rules.Critical {
+		return false
+	}
+	keys := p.Keys()
+	hadOtherForm := false
+	for _, earlier := range t.previous {
+		if !overlap(earlier.keys, keys) {
+			continue
+		}
+		// A problem that changes its form in every check would never be reported if it had to wait twice in a row.
+		if earlier.Check == p.Check || earlier.needsConfirmation {
+			return false
+		}
+		hadOtherForm = true
+	}
+	return hadOtherForm
 }
 
 // keysOf returns the keys of all findings, whether they are causes or consequences.
@@ -188,7 +213,8 @@ func (c *progress) observePresent(
 	c.changed = countWhile(slices.ContainsFunc(p.Facts(), isUntold), c.changed)
 	isWorse := c.critical >= checksToOpenCritical || c.changed >= checksToOpenWarning || hasSpreadForLong
 	needsReminder := p.Severity == rules.Critical && now.Sub(cmp.Or(incident.ToldAt, incident.Started)) >= reminderInterval
-	if !isWorse && !needsReminder && c.returned < checksToOpenCritical {
+	isDue := isWorse || needsReminder || c.returned >= checksToOpenCritical
+	if !isDue || p.needsConfirmation {
 		return false
 	}
 	describe(incident, p, now)
@@ -258,7 +284,7 @@ func (t *tracker) hasLasted(c *candidate, p problem) bool {
 	switch {
 	case p.Severity == rules.Critical && c.critical >= checksToOpenCritical:
 		return true
-	case isAftermath:
+	case isAftermath, p.needsConfirmation:
 		return false
 	case p.HasWaited():
 		return c.seen >= checksToOpenCritical

@@ -55,7 +55,8 @@ func track(s *state, observations []observation) (changes []string) {
 func TestFindingsBecomeIncidents(t *testing.T) {
 	t.Parallel()
 	down, otherDown := finding(rules.BrokerDown, rules.Warning, 2), finding(rules.BrokerDown, rules.Warning, 3)
-	behind := finding(rules.UnderReplicated, rules.Warning, 2)
+	isolated, voterDown := finding(rules.BrokerIsolated, rules.Warning, 2), finding(rules.VoterDown, rules.Warning, 2)
+	slow, behind := finding(rules.BrokerSlow, rules.Warning, 2), finding(rules.UnderReplicated, rules.Warning, 2)
 	noQuorum := finding(rules.NoController, rules.Critical, 2, 3)
 	filling := finding(rules.DiskFilling, rules.Warning, 1)
 	stranger := finding(rules.ConnectionsFailing, rules.Warning)
@@ -75,9 +76,21 @@ func TestFindingsBecomeIncidents(t *testing.T) {
 		"an outage that changes its form stays one incident": {
 			phases{
 				checks(1, finding(rules.BrokerUnresponsive, rules.Critical, 2)), checks(9, down, causedBy(down, behind)),
-				checks(5, finding(rules.BrokerIsolated, rules.Warning, 2)), checks(8, behind), checks(9),
+				checks(5, isolated), checks(8, behind), checks(9),
 			},
 			"6 warning broker-down, 19 ended broker-down",
+		},
+		"the last moment of a recovery opens no incident": {phases{checks(5, isolated), checks(1, voterDown), checks(9)}, ""},
+		"the last moment of a recovery is no news": {
+			phases{checks(10, slow), checks(5, down), checks(1, voterDown), checks(9)}, "6 warning broker-slow, 20 ended broker-slow",
+		},
+		"a new form that stays is reported one check later": {phases{checks(5, isolated), checks(9, voterDown)}, "7 warning voter-down"},
+		"a problem that changes its form in every check opens": {
+			slices.Repeat(phases{checks(1, isolated), checks(1, down)}, 4), "7 warning broker-isolated",
+		},
+		"a critical problem does not wait for its form to stay": {
+			phases{checks(3, finding(rules.BrokerUnresponsive, rules.Critical, 2)), checks(1, finding(rules.BrokerDown, rules.Critical, 2))},
+			"4 critical broker-down",
 		},
 		"a consequence that outlasts its cause gets its own incident": {
 			phases{checks(10, down, causedBy(down, behind)), checks(30, behind)},
@@ -92,7 +105,7 @@ func TestFindingsBecomeIncidents(t *testing.T) {
 			"6 warning disk-filling, 14 critical disk-full",
 		},
 		"a broker dies while it is known to be slow": {
-			phases{checks(10, finding(rules.BrokerSlow, rules.Warning, 2)), checks(30, down)},
+			phases{checks(10, slow), checks(30, down)},
 			"6 warning broker-slow, 16 warning broker-down",
 		},
 		"a critical problem is repeated each day, and a warning is not": {
