@@ -36,8 +36,8 @@ type move struct {
 	cancel context.CancelCauseFunc // aborts the move
 	done   chan struct{}
 
-	reported  bool   // the assignment to dest was sent to the controller
-	lastError string // last logged error
+	reportedAt time.Time // when the assignment to dest was last sent to the controller; zero if never
+	lastError  string    // last logged error
 }
 
 // moves tracks the running moves, and the preferred directories of partitions that are not hosted yet.
@@ -208,7 +208,7 @@ func (mv *move) abort(cause error) {
 	if err := m.o.Dirs.DropFuture(p.name()); err != nil {
 		m.o.Logger.Warn("failed to delete future replica", "topic", p.topic, "partition", p.id, "error", err)
 	}
-	if mv.reported && p.Err() == nil {
+	if !mv.reportedAt.IsZero() && p.Err() == nil {
 		// The controller may have committed the destination, where there is no log now.
 		m.reportDirectory(p)
 	}
@@ -422,14 +422,19 @@ func (mv *move) failure(err error) (partitionstate.FollowStep, error) {
 	return partitionstate.FollowFail, err
 }
 
-// accepted reports whether the controller has assigned the replica to dest. The first call requests the assignment.
+// reportInterval is how long a move waits for its directory assignment before it sends the assignment again.
+const reportInterval = 5 * time.Second
+
+// accepted reports whether the controller has assigned the replica to dest, and requests the assignment if that is due.
 func (mv *move) accepted() bool {
 	if mv.destID == (kafka.UUID{}) || mv.m.o.DirectoryAssigned == nil {
 		// The metadata does not track directories, so there is nothing to wait for.
 		return true
 	}
-	if !mv.reported {
-		mv.reported = true
+	// Another report for this replica can replace the assignment, as when its full disk has space again. A move that asked
+	// only once would then wait until the broker restarts.
+	if now := mv.m.now(); now.Sub(mv.reportedAt) >= reportInterval {
+		mv.reportedAt = now
 		mv.m.o.DirectoryAssigned(mv.p.topicID, mv.p.id, mv.destID)
 	}
 	if t, ok := mv.m.image.Load().TopicByID(mv.p.topicID); ok {

@@ -500,6 +500,31 @@ func TestAMoveWaitsForTheController(t *testing.T) {
 	})
 }
 
+func TestAMoveRepeatsAnAssignmentThatAnotherReportHasReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := kafka.UUID{0: 9, 15: 1}, kafka.UUID{0: 9, 15: 2}
+		told := make(chan kafka.UUID, 10)
+		n := moving(t, func(o *Options) {
+			o.Directories = map[kafka.UUID]string{a: "/data", b: "/b"}
+			o.DirectoryAssigned = func(_ kafka.UUID, _ int32, dir kafka.UUID) { told <- dir }
+		})
+		n.replay(&metadata.TopicRecord{Name: "t", TopicID: topicID("t")},
+			&metadata.PartitionRecord{TopicID: topicID("t"), Replicas: []int32{1}, ISR: []int32{1},
+				Leader: 1, Directories: []kafka.UUID{a}})
+		n.move("/b")
+		settle(time.Second)
+		n.m.reportDirectory(n.partition("t")) // as when a full disk has space again
+		settle(6 * time.Second)
+		var got []kafka.UUID
+		for len(told) > 0 {
+			got = append(got, <-told)
+		}
+		if want := []kafka.UUID{b, a, b}; !slices.Equal(got, want) {
+			t.Errorf("the controller was told the directories %v, want %v", got, want)
+		}
+	})
+}
+
 // The controller must learn where the log is, so that the replica can be elected when its directory returns.
 func TestASourceThatFailsAfterTheControllerAcceptedAMoveIsAssignedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
