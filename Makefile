@@ -164,7 +164,9 @@ e2e-virtual:
 e2e-real: PACKAGES = $(filter-out $(call packages,$(E2E_VIRTUAL)),$(call packages,$(E2E)))
 e2e-real:
 	@$(call compile,,$(PACKAGES))
-	$(TEST) -timeout 20m -p 4 $(PACKAGES)
+	$(TEST) -timeout 20m -p 4 $(filter-out %/e2e/docs,$(PACKAGES))
+	@# The runbooks start about 50 nodes at once. A package that runs its nodes in one process would get a few percent of a core.
+	$(TEST) -timeout 20m $(filter %/e2e/docs,$(PACKAGES))
 
 check: ## what CI runs, the same for every commit; needs root, and .ci/run installs the rest
 	test/check.sh $(CHECK_SHARED) --meanwhile $(CHECK_MEANWHILE) --then $(CHECK_ALONE)

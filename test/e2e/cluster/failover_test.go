@@ -48,8 +48,9 @@ func TestPartitionIsLeaderlessWhileItsOnlyReplicaIsAway(t *testing.T) {
 	harness.Until(t, "broker 2 leads", func() bool { return shown().Leader == 2 })
 	epoch := shown().LeaderEpoch
 	tr.stop(2)
-	harness.Until(t, "nobody leads", func() bool { return shown().Leader == -1 })
-	if p := shown(); p.ErrorCode != 5 || p.LeaderEpoch != epoch+1 || !slices.Equal(p.Replicas, []int32{2}) ||
+	// The shutdown takes the leadership first, and fences the broker in a later metadata record.
+	tr.awaitFenced(2)
+	if p := shown(); p.Leader != -1 || p.ErrorCode != 5 || p.LeaderEpoch != epoch+1 || !slices.Equal(p.Replicas, []int32{2}) ||
 		!slices.Equal(p.OfflineReplicas, []int32{2}) {
 		t.Errorf("away: %+v after epoch %d", p, epoch)
 	}

@@ -55,6 +55,7 @@ type cluster struct {
 	dir   string
 	ports map[int]int // of controller listeners
 	nodes map[int]*node.Node
+	log   *harness.LockedBuffer // of all nodes
 	// separateRoles makes nodes 1 to 3 controllers only, and nodes from 11 up brokers only.
 	separateRoles bool
 	// ownSettings, if set, returns further settings of a node.
@@ -63,12 +64,21 @@ type cluster struct {
 }
 
 func newCluster(t *testing.T) *cluster {
-	tr := &cluster{t: t, dir: t.TempDir(), ports: map[int]int{}, nodes: map[int]*node.Node{}}
+	tr := &cluster{t: t, dir: t.TempDir(), ports: map[int]int{}, nodes: map[int]*node.Node{}, log: &harness.LockedBuffer{}}
 	for i := 1; i <= 3; i++ {
 		tr.ports[i] = harness.FreePort(t)
 	}
 	t.Cleanup(tr.stopAll)
+	t.Cleanup(tr.showLogIfFailed) // runs first, so that the shutdown does not push the cause out of the last lines
 	return tr
+}
+
+func (tr *cluster) showLogIfFailed() {
+	if !tr.t.Failed() {
+		return
+	}
+	lines := strings.Split(tr.log.String(), "\n")
+	tr.t.Logf("the end of the nodes' log:\n%s", strings.Join(lines[max(0, len(lines)-100):], "\n"))
 }
 
 func (tr *cluster) voters() string {
@@ -95,8 +105,9 @@ func (tr *cluster) try(ctx context.Context, i int, w io.Writer, set ...string) e
 	if tr.ownSettings != nil {
 		set = append(tr.ownSettings(i), set...)
 	}
+	logger := slog.New(slog.NewTextHandler(io.MultiWriter(w, tr.log), nil)).With("testNode", i)
 	n, err := inprocess.Launch(ctx, inprocess.Options{
-		Dir: tr.dataDir(i), Logger: slog.New(slog.NewTextHandler(w, nil)), Node: tr.options[i],
+		Dir: tr.dataDir(i), Logger: logger, Node: tr.options[i],
 		Settings: append([]string{
 			role, fmt.Sprint("node.id=", i), "cluster.id=trio", "broker.heartbeat.interval.ms=200",
 			"controller.quorum.voters=" + tr.voters(),

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -118,8 +119,11 @@ func TestRebuildAfterTheLeaderLostItsEpochs(t *testing.T) {
 			harness.Until(t, "node 2 has a replica", func() bool { return c.dirOf(2) > 0 })
 			c.must(os.Rename(c.store+".away", c.store))
 
-			harness.Until(t, "both copies are complete", func() bool {
-				return c.dirOf(1) != from && c.positions(2).End == 40
+			harness.Eventually(t, 30*time.Second, 5*time.Millisecond, func() error {
+				dir, end := c.dirOf(1), c.positions(2).End
+				return errors.Join(
+					harness.Expect(dir != from, "node 1 has its replica in directory %d, want the other one", dir),
+					harness.Expect(end == 40, "the log of node 2 ends at %d, want 40", end))
 			})
 			for id := 1; id <= 2; id++ {
 				data, err := os.ReadFile(c.checkpoint(id))
