@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -73,6 +74,7 @@ func TestSlowLoopOverAFetchDoesNotDelayARebalance(t *testing.T) {
 		v.subscribe(protocol)
 		f, err := v.Poll(v.within(time.Minute))
 		v.ok(err)
+		synctest.Wait() // or the heartbeat that acknowledges the first assignment could already get the next one
 		v.reassign()
 		for range f.Records() {
 			v.idle(2 * time.Second)
