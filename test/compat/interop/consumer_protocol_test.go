@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -217,9 +218,22 @@ func (g *mixedGroup) finish(records int) {
 		}
 	}
 	if read != records {
-		g.t.Errorf("%d records were read, %d written", read, records)
+		g.t.Errorf("%d records were read, want the %d that were written; by member:\n%s", read, records, g.describeReads())
 	}
 	g.t.Logf("%d changes of ownership among %d members", len(history), len(g.all))
+}
+
+// describeReads lists the records that each member has read, as partition@offset.
+func (g *mixedGroup) describeReads() string {
+	var text strings.Builder
+	for _, m := range g.all {
+		text.WriteString(m.name + ":")
+		for _, r := range m.last.Records {
+			fmt.Fprintf(&text, " %d@%d", r.Partition, r.Offset)
+		}
+		text.WriteString("\n")
+	}
+	return text.String()
 }
 
 func (g *mixedGroup) joinAll(s memberOptions) {
