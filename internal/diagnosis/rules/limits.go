@@ -76,7 +76,7 @@ var limitHelps = map[string]limitHelp{
 		"raise the node's limit on open files (ulimit -n) and its memory, of which it needs 64 KiB for each "+
 			"connection, and restart it"),
 	"connections-at-low-memory": connectionsHelp(
-		"the node is short of memory, so the largest user's oldest connections are closed",
+		"the node is short of memory, so the largest user's least used connections are closed",
 		"give the node more memory and restart it"),
 	"controller-connections": {
 		effect: "new connections to the controller are closed, also those of other nodes",

@@ -85,6 +85,7 @@ type conn struct {
 
 	allowanceUsed           atomic.Int64 // bytes of requestAllowance
 	bytesRead, bytesWritten atomic.Int64 // for enforceRate
+	lastUsed                atomic.Int64 // when the connection joined or began its latest request; see markUsed
 
 	ctx      context.Context // cancelled when the connection closes
 	kill     context.CancelCauseFunc

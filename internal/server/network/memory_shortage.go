@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/telemetry/activity"
 )
 
 // A connection holds memory outside the budgets: usually 10 kB, but up to 150 kB if its client wants it to. A limit on
@@ -34,10 +35,10 @@ type shortage struct {
 
 func (h shortage) lasts(now time.Time) bool { return now.Before(h.until) }
 
-// MemoryIsShort closes the oldest quarter of the connections of the owner that has the most. For a minute, no owner can
-// then have more than are left to that one: a new connection takes the place of its oldest.
-// An owner always keeps Options.GuaranteedConnections, and other nodes keep all
-// of theirs. Call it after each garbage collection that has left the process with too little memory.
+// MemoryIsShort closes the least recently used quarter of the connections of the owner that has the most. For a minute,
+// no owner can then have more than are left to that owner: a new connection takes the place of another of the same owner.
+// An owner always keeps Options.GuaranteedConnections, and other nodes keep all of their connections. Call it after each
+// garbage collection that has left the process with too little memory.
 func (s *Server) MemoryIsShort() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -50,26 +51,63 @@ func (s *Server) MemoryIsShort() {
 	keep := max(held-held/4, s.opts.GuaranteedConnections)
 	s.shortage = shortage{connections: keep, until: now.Add(shortageLasts)}
 
-	if closed := s.closeOldest(owner, keep); closed > 0 {
+	if closed := s.closeLeastUsed(owner, keep); closed > 0 {
 		s.log.Warn("memory is running out, so connections of the owner with the most are closed; give the node more memory, "+
 			"or lower max.connections", "owner", string(owner), "closed", closed, "kept", keep)
 	}
 }
 
-// closeOldest closes all but the newest keep connections of an owner, and returns how many. The caller holds s.mu.
-func (s *Server) closeOldest(owner fair.Owner, keep int64) (closed int64) {
-	var open []*conn
+// closeLeastUsed closes all but keep connections of an owner, and returns how many. The caller holds s.mu.
+//
+// The age of a connection is no guide: an application's working connections are older than those of a flood or a leak.
+func (s *Server) closeLeastUsed(owner fair.Owner, keep int64) (closed int64) {
+	type candidate struct {
+		conn     *conn
+		lastUsed int64 // a copy, because a request may change it during the sort
+	}
+	var open []candidate
 	for c := range s.conns {
 		if c.joined != nil && c.owner == owner && c.yieldsToShortage() && c.ctx.Err() == nil {
-			open = append(open, c)
+			open = append(open, candidate{c, c.lastUsed.Load()})
 		}
 	}
-	closed = max(0, int64(len(open))-keep)
-	slices.SortFunc(open, func(a, b *conn) int { return cmp.Compare(a.id, b.id) })
-	for _, c := range open[:closed] {
+	closed = int64(len(open)) - keep
+	if closed <= 0 {
+		return 0
+	}
+	slices.SortFunc(open, func(a, b candidate) int {
+		return cmp.Or(cmp.Compare(a.lastUsed, b.lastUsed), cmp.Compare(a.conn.id, b.conn.id))
+	})
+	// The most recently used connections get half of the places in any case. Otherwise a client could take every place with
+	// requests that wait for replication, and a new connection would be closed before its first request.
+	recent := (int(keep) + 1) / 2
+	uptime := time.Since(s.created)
+	var closeFirst, closeLast []*conn
+	for _, older := range open[:len(open)-recent] {
+		if older.conn.awaitsDiskOrReplication(uptime) {
+			closeLast = append(closeLast, older.conn)
+		} else {
+			closeFirst = append(closeFirst, older.conn)
+		}
+	}
+	for _, c := range slices.Concat(closeFirst, closeLast)[:closed] {
 		c.kill(errMemoryShortage)
 	}
 	return closed
+}
+
+// markUsed records that the client has used the connection at the given time.
+func (c *conn) markUsed(at time.Time) { c.lastUsed.Store(int64(at.Sub(c.srv.created))) }
+
+// awaitsDiskOrReplication reports whether the connection has a request that only waits for this cluster to complete it. If
+// the connection were closed, the client would not learn whether the request took effect. uptime is the time since the
+// server was created.
+//
+// Requests that are still queued do not count. A flood consists of those, and keeping them would keep their memory.
+func (c *conn) awaitsDiskOrReplication(uptime time.Duration) bool {
+	_, phase, delayedFrom, hasRequest := c.activity.responder.get()
+	isLongPoll := delayedFrom > uptime // see Request.MayWait
+	return hasRequest && !isLongPoll && (phase == activity.Disk || phase == activity.Replication)
 }
 
 // yieldsToShortage reports whether a lack of memory may close the connection. Replication and the quorum must
@@ -82,7 +120,7 @@ func (c *conn) yieldsToShortage() bool {
 // connection instead would lock out every other application with that principal or host. The caller holds s.mu.
 func (s *Server) makeRoomInShortage(c *conn) {
 	if s.shortage.lasts(time.Now()) && s.sockets.Held(c.owner) > s.shortage.connections {
-		s.closeOldest(c.owner, s.shortage.connections)
+		s.closeLeastUsed(c.owner, s.shortage.connections)
 	}
 }
 

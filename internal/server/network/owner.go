@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"slices"
+	"time"
 
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/protocol/wire"
@@ -87,6 +88,7 @@ func (s *Server) takeShare(c *conn) (exceeded exceededLimit, ok bool) {
 	}
 	s.addShare(c, +1)
 	s.addToOwner(c)
+	c.markUsed(time.Now())
 	s.makeRoomInShortage(c)
 	return exceededLimit{}, true
 }

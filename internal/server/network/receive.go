@@ -54,6 +54,7 @@ func (c *conn) receive(key int16, size int) (*Request, error) {
 		conn: c, budgets: c.budgetsFor(key), timing: timing{began: time.Now(), phase: activity.Queue},
 	}
 	r.showIn(&c.activity.reader)
+	c.markUsed(r.timing.began)
 	c.mu.Lock()
 	c.held += size
 	c.mu.Unlock()
