@@ -2,6 +2,7 @@ package applications
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -39,7 +40,9 @@ type history struct {
 	begun     map[item]time.Time
 	done      map[string]map[item][]time.Time // several times if the item was repeated
 	recovered map[string]map[string]int       // counts by the name of the error
-	outages   []outage
+	// inDoubt has the items whose commit was under way when the application's process ended.
+	inDoubt map[string]map[item]bool
+	outages []outage
 	// interruptedJoins counts how often the coordinator has moved during the initial delay of a new group, by the item's number.
 	interruptedJoins map[int64]int
 }
@@ -59,7 +62,7 @@ func (h *history) timeInOutages(from, to time.Time) (total time.Duration) {
 func newHistory() *history {
 	return &history{
 		begun: map[item]time.Time{}, done: map[string]map[item][]time.Time{}, recovered: map[string]map[string]int{},
-		interruptedJoins: map[int64]int{},
+		inDoubt: map[string]map[item]bool{}, interruptedJoins: map[int64]int{},
 	}
 }
 
@@ -67,6 +70,8 @@ func newHistory() *history {
 func (h *history) add(app application, output string) {
 	h.done[app.name] = map[item][]time.Time{}
 	h.recovered[app.name] = map[string]int{}
+	h.inDoubt[app.name] = map[item]bool{}
+	committing := map[item]bool{}
 	for line := range strings.Lines(output) {
 		isCompleteReport := strings.HasPrefix(line, "@ ") && strings.HasSuffix(line, "\n")
 		if !isCompleteReport {
@@ -81,9 +86,16 @@ func (h *history) add(app application, output string) {
 		switch verb {
 		case "begin":
 			h.begun[it] = time.UnixMilli(millis)
+		case "committing":
+			committing[it] = true
+		case "started":
+			maps.Copy(h.inDoubt[app.name], committing)
+			clear(committing)
 		case "done":
+			delete(committing, it)
 			h.done[app.name][it] = append(h.done[app.name][it], time.UnixMilli(millis))
 		case "recovered":
+			clear(committing) // the transaction was aborted, so its items must be processed again
 			h.recovered[app.name][it.kind]++
 			if it.kind == "InterruptedJoin" {
 				h.interruptedJoins[it.number]++
@@ -100,7 +112,10 @@ func (h *history) checkProgress(app application, since time.Time) error {
 			continue
 		}
 		isDone := len(h.done[app.name][it]) > 0
-		if began.Before(since) && !isDone {
+		// If the commit of a killed process has succeeded, no process will ever report the item. [Suite.CheckResults] still
+		// demands the item's results, exactly once.
+		mayBeDone := isDone || h.inDoubt[app.name][it]
+		if began.Before(since) && !mayBeDone {
 			return fmt.Errorf("the application %s has not finished %v, which began at %s", app.name, it,
 				began.Format("15:04:05.000"))
 		}

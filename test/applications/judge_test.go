@@ -64,6 +64,31 @@ func TestOneSlowSkippedOrRepeatedItemAmongOthersIsFound(t *testing.T) {
 	}
 }
 
+func TestOnlyACommitThatAKillHasInterruptedExcusesAMissingReport(t *testing.T) {
+	const (
+		committing = "@ 1100 committing transfers 1\n"
+		aborted    = "@ 1200 recovered TimeoutException 0\n"
+		restarted  = "@ 1300 started process 0\n"
+	)
+	bank := application{name: "bank", kinds: []string{"transfers"}}
+	for _, test := range []struct {
+		name, output string
+		wantAccepted bool
+	}{
+		{"killed during the commit", committing + restarted, true},
+		{"killed before the commit", restarted, false},
+		{"killed after an abort", committing + aborted + restarted, false},
+		{"the commit has not returned", restarted + committing, false},
+	} {
+		h := newHistory()
+		h.add(application{name: "shop"}, "@ 1000 begin transfers 1\n@ 3000 begin transfers 2\n")
+		h.add(bank, test.output+"@ 3100 done transfers 2\n")
+		if err := h.checkProgress(bank, time.UnixMilli(2000)); (err == nil) != test.wantAccepted {
+			t.Errorf("%s: got the error %v, want the missing report to be accepted: %v", test.name, err, test.wantAccepted)
+		}
+	}
+}
+
 func TestLateRepeatIsAcceptedOnlyAfterTheWaitForASession(t *testing.T) {
 	for _, test := range []struct {
 		name         string

@@ -11,8 +11,10 @@
 // An application's work consists of numbered items of several kinds, such as order 17. It prints a line for each step:
 //
 //	@ UNIX_MS begin KIND NUMBER      it creates an item
+//	@ UNIX_MS committing KIND NUMBER it is about to commit the transaction that has an item's results
 //	@ UNIX_MS done KIND NUMBER       it has written or processed an item
 //	@ UNIX_MS recovered ERROR 0      it has handled an error as its client's documentation says
+//	@ UNIX_MS started process 0      a new process has started; only an application that reports commits prints this
 //
 // An item's pause is the time from begin to done, so a single stalled partition counts. The suite needs what
 // test/compat/interop/install.sh installs, and imports no code of Stele's broker.

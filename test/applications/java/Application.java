@@ -61,6 +61,16 @@ final class Application {
         report("begin " + kind + " " + number);
     }
 
+    /** Reports that this process has replaced any earlier process of the application. */
+    static void started() {
+        report("started process 0");
+    }
+
+    /** Reports that the next step commits an item, which is then never delivered again. */
+    static void committing(String kind, Object number) {
+        report("committing " + kind + " " + number);
+    }
+
     static void done(String kind, Object number) {
         report("done " + kind + " " + number);
     }

@@ -12,6 +12,7 @@ final class Bank {
         var consumer = new KafkaConsumer<String, String>(Application.consumerSettings(
             "group.id=bank", "group.protocol=consumer", "auto.offset.reset=earliest", "enable.auto.commit=false",
             "isolation.level=read_committed"));
+        Application.started();
         producer.initTransactions();
         consumer.subscribe(List.of("transfers"));
         while (true) {
@@ -26,6 +27,7 @@ final class Bank {
                     producer.send(new ProducerRecord<>("ledger", "shop", "credit " + transfer.value()));
                 }
                 producer.sendOffsetsToTransaction(transfers.nextOffsets(), consumer.groupMetadata());
+                transfers.forEach(transfer -> Application.committing("transfers", transfer.value()));
                 producer.commitTransaction();
                 transfers.forEach(transfer -> Application.done("transfers", transfer.value()));
             } catch (KafkaException e) {

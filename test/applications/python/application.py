@@ -74,8 +74,9 @@ def pipeline():
             producer.produce("shipments", order.value(), order.key(), on_delivery=check_delivery)
         producer.flush()
         for order in orders:
-            consumer.store_offsets(order)
+            # The report comes first. If the process is killed, an order whose offset was stored may never be delivered again.
             report("done", "orders", order.value().decode())
+            consumer.store_offsets(order)
 
 
 def archive():
