@@ -105,9 +105,15 @@ func (c *conn) markUsed(at time.Time) { c.lastUsed.Store(int64(at.Sub(c.srv.crea
 //
 // Requests that are still queued do not count. A flood consists of those, and keeping them would keep their memory.
 func (c *conn) awaitsDiskOrReplication(uptime time.Duration) bool {
-	_, phase, delayedFrom, hasRequest := c.activity.responder.get()
-	isLongPoll := delayedFrom > uptime // see Request.MayWait
-	return hasRequest && !isLongPoll && (phase == activity.Disk || phase == activity.Replication)
+	// The reader runs the handler of a Produce request, and the responder runs all others.
+	for _, pending := range [...]*pendingRequest{&c.activity.reader, &c.activity.responder} {
+		_, phase, delayedFrom, hasRequest := pending.get()
+		isLongPoll := delayedFrom > uptime // see Request.MayWait
+		if hasRequest && !isLongPoll && (phase == activity.Disk || phase == activity.Replication) {
+			return true
+		}
+	}
+	return false
 }
 
 // yieldsToShortage reports whether a lack of memory may close the connection. Replication and the quorum must

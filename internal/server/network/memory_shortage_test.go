@@ -129,6 +129,30 @@ func TestShortageOfMemoryKeepsAConnectionThatWaitsForReplication(t *testing.T) {
 	}
 }
 
+func TestShortageOfMemoryKeepsAConnectionWhoseAppendWaitsForTheDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		release := make(chan struct{})
+		produce := produceHandler(func(r *Request) Response {
+			r.Enter(activity.Disk)
+			<-release
+			return okProduce(r)
+		})
+		s := startSecured(t, config.SASLPlaintext, Options{Authorizer: onlyBob{}, Handlers: []Handler{produce}})
+		application := s.as("alice", 2)
+		application.send(frame(produceRequest(-1), 7))
+		advance(time.Second)
+		for range 7 {
+			s.as("alice", 2)
+		}
+
+		s.MemoryIsShort()
+
+		synctest.Wait()
+		close(release)
+		application.wantResponse(7)
+	})
+}
+
 func TestWaitingRequestsDoNotLockOutNewConnectionsInAShortage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
