@@ -50,6 +50,9 @@ type moves struct {
 	cancel        context.CancelFunc
 	running       sync.WaitGroup
 	ended         bool
+
+	// reporting keeps a report that has read the directory before a promotion from following the report after the promotion.
+	reporting sync.Mutex
 }
 
 func newMoves(threads int) *moves {
@@ -216,6 +219,8 @@ func (mv *move) abort(cause error) {
 
 // reportDirectory sends the replica's current directory to the controller.
 func (m *Manager) reportDirectory(p *Partition) {
+	m.moves.reporting.Lock()
+	defer m.moves.reporting.Unlock()
 	for id, path := range m.o.Directories {
 		if path == p.directory() && m.o.DirectoryAssigned != nil {
 			m.o.DirectoryAssigned(p.topicID, p.id, id)
@@ -242,7 +247,11 @@ func (mv *move) run(ctx context.Context) error {
 		step, err := mv.round(ctx, future)
 		switch {
 		case mv.p.directory() == mv.dest:
-			// The round has promoted the future replica.
+			// The round has promoted the future replica. A report of the old directory may have followed the assignment, as
+			// when its full disk had space again, and the controller keeps the latest report.
+			if mv.p.Err() == nil {
+				mv.m.reportDirectory(mv.p)
+			}
 			return nil
 		case ctx.Err() != nil:
 			// The move was aborted, which is also the cause of any error of this round.

@@ -525,6 +525,34 @@ func TestAMoveRepeatsAnAssignmentThatAnotherReportHasReplaced(t *testing.T) {
 	})
 }
 
+func TestAMoveEndsWithAReportOfItsDestination(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := kafka.UUID{0: 9, 15: 1}, kafka.UUID{0: 9, 15: 2}
+		told := make(chan kafka.UUID, 10)
+		n := moving(t, func(o *Options) {
+			o.Directories = map[kafka.UUID]string{a: "/data", b: "/b"}
+			o.DirectoryAssigned = func(_ kafka.UUID, _ int32, dir kafka.UUID) { told <- dir }
+		})
+		n.replay(&metadata.TopicRecord{Name: "t", TopicID: topicID("t")},
+			&metadata.PartitionRecord{TopicID: topicID("t"), Replicas: []int32{1}, ISR: []int32{1},
+				Leader: 1, Directories: []kafka.UUID{a}})
+		n.move("/b")
+		settle(time.Second)
+		n.m.reportDirectory(n.partition("t")) // while the controller is committing the destination
+		accepted := metadata.NewPartitionChange(topicID("t"), 0)
+		accepted.Directories = []kafka.UUID{b}
+		n.replay(accepted)
+		settle(time.Minute)
+		var last kafka.UUID
+		for len(told) > 0 {
+			last = <-told
+		}
+		if dir := n.partition("t").directory(); dir != "/b" || last != b {
+			t.Errorf("the log is in %s and the last report names %v, want /b and %v", dir, last, b)
+		}
+	})
+}
+
 // The controller must learn where the log is, so that the replica can be elected when its directory returns.
 func TestASourceThatFailsAfterTheControllerAcceptedAMoveIsAssignedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
