@@ -16,7 +16,6 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/cli/provision"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
@@ -34,6 +33,7 @@ type site struct {
 	dir, address string
 	name         string // of a link that has this site as its source
 	node         *node.Node
+	disk         pausingDisk
 }
 
 const pairFile = `topics:
@@ -55,7 +55,7 @@ func newSite(t *testing.T, name, dir string) *site {
 			first, count = port, 0
 		}
 		if count++; count == 4 {
-			return &site{t: t, name: name, dir: dir, address: fmt.Sprint("127.0.0.1:", first)}
+			return &site{t: t, name: name, dir: dir, disk: newPausingDisk(), address: fmt.Sprint("127.0.0.1:", first)}
 		}
 	}
 }
@@ -73,7 +73,7 @@ func (s *site) start() {
 		"offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0",
 	}})
 	must(s.t, err)
-	s.node, err = node.Start(s.t.Context(), settings, slog.New(slog.DiscardHandler), node.Options{FS: steadyDisk{vfs.OS()}})
+	s.node, err = node.Start(s.t.Context(), settings, slog.New(slog.DiscardHandler), node.Options{FS: s.disk})
 	must(s.t, err)
 	s.t.Cleanup(s.node.Stop)
 	must(s.t, s.node.Ready(s.t.Context()))
@@ -385,6 +385,16 @@ func TestAFailedCommandSaysThatItHasReplacedThePasswordOfAnotherLink(t *testing.
 	p.west.expect(1, "mirror create east --standby --source "+p.west.address,
 		"the password of stele-link in the other cluster may have been replaced", "stele mirror update")
 	p.east.expect(0, "user list", kafka.LinkUser)
+}
+
+func TestALinkThatIsLockedOutCopiesAgainAfterTheAdvisedUpdate(t *testing.T) {
+	p := startPair(t)
+	p.link()
+	p.east.expect(0, "user delete "+kafka.LinkUser+" --yes")
+	p.east.start() // ends the link's connections
+	p.produce(p.handOut("shop"), "while locked out")
+	p.west.expect(0, "mirror update east --source-command-config "+p.east.adminFile())
+	p.west.awaitText("consume orders --from earliest --stop-at-end", "while locked out")
 }
 
 func TestAPrimaryThatWasRebuiltEmptyFollowsAndTakesOverAgain(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -203,11 +204,22 @@ func (m Mirrors) checkAllBrokersMirror() error {
 	return nil
 }
 
+// UnconfirmedError is the failure of a change that the controller has neither confirmed nor rejected for good, as after a timeout. The
+// change may have been committed, or may be committed later.
+type UnconfirmedError struct{ error }
+
+// Unwrap returns the failure of the request.
+func (e UnconfirmedError) Unwrap() error { return e.error }
+
 // changeMirror sends one request to the controller.
 func changeMirror(ctx context.Context, client *kgo.Client, change extension.MirrorChange) error {
 	what := fmt.Sprintf("%s the link %s", change.Action, change.Link)
 	_, err := call.ChangeMirror.Send(ctx, client, change)
-	return admin.WrapError(what, err)
+	rejection, hasResponse := errors.AsType[*kerr.Error](err)
+	if isDecided := err == nil || (hasResponse && !rejection.Retriable); isDecided {
+		return admin.WrapError(what, err)
+	}
+	return UnconfirmedError{admin.WrapError(what, err)}
 }
 
 // A mirrorTarget is a topic to change, with its size.

@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -77,18 +78,12 @@ func newLinkLogin(ctx context.Context, e *command.Env, client *kgo.Client) (map[
 			"of its own with --source-config or --reverse-source-config")
 	}
 	password, err := access.NewLinkPassword(ctx, client, e.ScramMechanisms()[0])
+	if password == "" {
+		return login, err // the failure came before the password was sent
+	}
 	login["sasl.mechanism"] = listener.Mechanism
 	login["sasl.jaas.config"] = properties.JAASConfig(listener.Mechanism, kafka.LinkUser, password)
 	return login, err
-}
-
-// logInToSource sets the properties of a link to a new login at its source. adminFile has the
-// client properties of the source's administrator.
-func logInToSource(ctx context.Context, e *command.Env, adminFile string, spec *mirror.MirrorSpec) error {
-	return asAdministrator(ctx, e, adminFile, func(ctx context.Context, source *command.Env, client *kgo.Client) (err error) {
-		spec.Properties, err = newLinkLogin(ctx, source, client)
-		return err
-	})
 }
 
 // withLogin runs store, which creates or updates the link of spec. If adminFile names the administrator of the link's source, spec
@@ -110,6 +105,7 @@ func withLogin(ctx context.Context, e *command.Env, client *kgo.Client, adminFil
 	if failure == nil || change == nil {
 		return failure
 	}
+	_, change.mayBeStored = errors.AsType[mirror.UnconfirmedError](failure)
 	// The failure may be a timeout or Ctrl-C, after which ctx would allow no further request.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), loginRepairTimeout)
 	defer cancel()
@@ -124,8 +120,9 @@ const loginRepairTimeout = 20 * time.Second
 
 // loginChange is a new password of kafka.LinkUser that a cluster has stored, or may have stored.
 type loginChange struct {
-	clusterID string
-	addsUser  bool // otherwise the password has replaced an earlier password
+	clusterID   string
+	addsUser    bool // otherwise the password has replaced an earlier password
+	mayBeStored bool // the link's controller may still commit a link with this password
 }
 
 // changeLogin is newLinkLogin, and also describes its change. The change is nil if the cluster is certainly as before. It can be
@@ -147,7 +144,11 @@ func changeLogin(ctx context.Context, e *command.Env, client *kgo.Client) (map[s
 	if wasRejected := login == nil || errors.Is(err, kerr.ClusterAuthorizationFailed); wasRejected {
 		return nil, nil, err
 	}
-	return login, &loginChange{clusterID: cluster.ClusterID, addsUser: len(credentials) == 0}, err
+	userExists := len(credentials) > 0
+	if keepsPassword := userExists && login["sasl.jaas.config"] == ""; keepsPassword {
+		return nil, nil, err
+	}
+	return login, &loginChange{clusterID: cluster.ClusterID, addsUser: !userExists}, err
 }
 
 // repair runs when spec, which has the new login, could not be stored. If a link of that name reads the changed cluster, the link gets
@@ -171,6 +172,10 @@ func (c *loginChange) repair(ctx context.Context, e *command.Env, client *kgo.Cl
 	// The user belongs to a link in a third cluster, or to a link that is gone. Only that link had the earlier password.
 	if !c.addsUser {
 		return lockedOut
+	}
+	// A slow controller can create the link after this command has ended. Without the user, that link could never log in.
+	if c.mayBeStored {
+		return fmt.Errorf("the link may still be created, so the other cluster keeps the user %s; run the command again", kafka.LinkUser)
 	}
 	err = asAdministrator(ctx, e, adminFile, func(ctx context.Context, _ *command.Env, source *kgo.Client) error {
 		return access.DeleteLinkUser(ctx, source)
@@ -200,28 +205,36 @@ func checkLoginIsFree(ctx context.Context, e *command.Env, adminFile string) err
 // RenewLinks gives the standby links of one cluster a new password and the current CAs of their source. Both clusters are given by
 // the files of their administrators.
 func RenewLinks(ctx context.Context, e *command.Env, adminFile, sourceAdminFile, sourceClusterID string) error {
-	return asAdministrator(ctx, e, adminFile, func(ctx context.Context, _ *command.Env, client *kgo.Client) error {
+	// After Ctrl-C, asAdministrator would report only the interruption, without the advice on a link that is locked out.
+	var renewalErr error
+	err := asAdministrator(ctx, e, adminFile, func(ctx context.Context, _ *command.Env, client *kgo.Client) error {
 		mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{})
 		if err != nil {
 			return err
 		}
-		var login mirror.MirrorSpec
-		for _, link := range mirrors.Links {
-			if !link.Standby || link.SourceClusterID != sourceClusterID {
-				continue
-			}
-			if login.Properties == nil {
-				if err := logInToSource(ctx, e, sourceAdminFile, &login); err != nil {
-					return err
+		links := slices.DeleteFunc(mirrors.Links, func(link extension.MirrorLinkStatus) bool {
+			return !link.Standby || link.SourceClusterID != sourceClusterID
+		})
+		if len(links) == 0 {
+			return nil
+		}
+		// After a failure, the link to repair is the one that copies. The others have been promoted.
+		copying := max(slices.IndexFunc(links, func(link extension.MirrorLinkStatus) bool {
+			return link.State != extension.MirrorPromoted
+		}), 0)
+		login := mirror.MirrorSpec{Name: links[copying].Name}
+		renewalErr = withLogin(ctx, e, client, sourceAdminFile, &login, func() error {
+			for _, link := range links {
+				spec := mirror.MirrorSpec{Name: link.Name, MirrorSettings: link.MirrorSettings, Properties: login.Properties}
+				if err := mirror.Update(ctx, client, spec); err != nil {
+					return fmt.Errorf("with %s: %s", adminFile, err.Error())
 				}
 			}
-			spec := mirror.MirrorSpec{Name: link.Name, MirrorSettings: link.MirrorSettings, Properties: login.Properties}
-			if err := mirror.Update(ctx, client, spec); err != nil {
-				return err
-			}
-		}
+			return nil
+		})
 		return nil
 	})
+	return cmp.Or(renewalErr, err)
 }
 
 // readmitLinksOfSource gives the source's links to this cluster a new login, if this cluster was rebuilt and so has lost their user.

@@ -186,7 +186,7 @@ func (c *rotateCommand) start(ctx context.Context, client *kgo.Client) error {
 	if c.rotation.ReplacesCA {
 		// The other site's link must trust the new CA before the first node uses it.
 		if err := c.renewLinks(ctx); err != nil {
-			return fmt.Errorf("%w; nothing was changed here; if the other site is gone, empty other.site in %s", err,
+			return fmt.Errorf("%w; the rotation has not started; if the other site is gone, empty other.site in %s", err,
 				filepath.Join(c.dir, provision.SiteFile))
 		}
 	}
