@@ -488,6 +488,8 @@ func (m *Manager) forgetUnopened(img *metadata.Image) {
 
 // reportLost assigns an unusable replica to the LOST directory, so that the controller treats it as offline (KIP-858).
 func (m *Manager) reportLost(topic kafka.UUID, partition int32) {
+	m.reporting.Lock()
+	defer m.reporting.Unlock()
 	if m.o.DirectoryAssigned != nil {
 		m.o.DirectoryAssigned(topic, partition, kafka.DirLost)
 	}

@@ -151,6 +151,9 @@ type Manager struct {
 	applied  *metadata.Image // last applied image, or nil; guarded by applying
 	// salvaging is the replica whose files Salvage is rewriting, or zero. It is guarded by applying.
 	salvaging kafka.TopicPartition
+	// reporting is held from the decision to report a replica's directory until the report is queued. The controller keeps the
+	// latest report, so a report that was decided before a promotion or a failure must not be queued after it.
+	reporting sync.Mutex
 	// cleaner is nil when there is none. It is read without applying, which a stalled disk can hold for long: the
 	// node's status must be available just then.
 	cleaner     atomic.Pointer[log.Cleaner]

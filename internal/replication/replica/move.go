@@ -50,9 +50,6 @@ type moves struct {
 	cancel        context.CancelFunc
 	running       sync.WaitGroup
 	ended         bool
-
-	// reporting keeps a report that has read the directory before a promotion from following the report after the promotion.
-	reporting sync.Mutex
 }
 
 func newMoves(threads int) *moves {
@@ -211,18 +208,33 @@ func (mv *move) abort(cause error) {
 	if err := m.o.Dirs.DropFuture(p.name()); err != nil {
 		m.o.Logger.Warn("failed to delete future replica", "topic", p.topic, "partition", p.id, "error", err)
 	}
-	if !mv.reportedAt.IsZero() && p.Err() == nil {
+	if !mv.reportedAt.IsZero() {
 		// The controller may have committed the destination, where there is no log now.
-		m.reportDirectory(p)
+		mv.report(p.directory())
+	}
+}
+
+// report assigns the replica to the log directory at path, unless the replica has stopped. A stopped replica may have been
+// reported as lost, and a later report would let the controller keep a leader that serves nothing.
+func (mv *move) report(path string) {
+	mv.m.reporting.Lock()
+	defer mv.m.reporting.Unlock()
+	if mv.p.Err() == nil {
+		mv.m.assignDirectory(mv.p, path)
 	}
 }
 
 // reportDirectory sends the replica's current directory to the controller.
 func (m *Manager) reportDirectory(p *Partition) {
-	m.moves.reporting.Lock()
-	defer m.moves.reporting.Unlock()
-	for id, path := range m.o.Directories {
-		if path == p.directory() && m.o.DirectoryAssigned != nil {
+	m.reporting.Lock()
+	defer m.reporting.Unlock()
+	m.assignDirectory(p, p.directory())
+}
+
+// assignDirectory asks the controller to assign the replica to the log directory at path. The caller holds m.reporting.
+func (m *Manager) assignDirectory(p *Partition, path string) {
+	for id, at := range m.o.Directories {
+		if at == path && m.o.DirectoryAssigned != nil {
 			m.o.DirectoryAssigned(p.topicID, p.id, id)
 		}
 	}
@@ -249,9 +261,7 @@ func (mv *move) run(ctx context.Context) error {
 		case mv.p.directory() == mv.dest:
 			// The round has promoted the future replica. A report of the old directory may have followed the assignment, as
 			// when its full disk had space again, and the controller keeps the latest report.
-			if mv.p.Err() == nil {
-				mv.m.reportDirectory(mv.p)
-			}
+			mv.report(mv.dest)
 			return nil
 		case ctx.Err() != nil:
 			// The move was aborted, which is also the cause of any error of this round.
@@ -444,7 +454,7 @@ func (mv *move) accepted() bool {
 	// only once would then wait until the broker restarts.
 	if now := mv.m.now(); now.Sub(mv.reportedAt) >= reportInterval {
 		mv.reportedAt = now
-		mv.m.o.DirectoryAssigned(mv.p.topicID, mv.p.id, mv.destID)
+		mv.report(mv.dest)
 	}
 	if t, ok := mv.m.image.Load().TopicByID(mv.p.topicID); ok {
 		if state, ok := t.Partition(mv.p.id); ok {

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -549,6 +551,47 @@ func TestAMoveEndsWithAReportOfItsDestination(t *testing.T) {
 		}
 		if dir := n.partition("t").directory(); dir != "/b" || last != b {
 			t.Errorf("the log is in %s and the last report names %v, want /b and %v", dir, last, b)
+		}
+	})
+}
+
+func TestAMoveDoesNotReplaceTheReportThatItsReplicaIsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := kafka.UUID{0: 9, 15: 1}, kafka.UUID{0: 9, 15: 2}
+		told := make(chan kafka.UUID, 10)
+		var failure sync.WaitGroup
+		var failReplica func()
+		n := moving(t, func(o *Options) {
+			o.Directories = map[kafka.UUID]string{a: "/data", b: "/b"}
+			o.DirectoryAssigned = func(_ kafka.UUID, _ int32, dir kafka.UUID) {
+				if dir == b {
+					// The replica fails while the move is sending its report. Waiting for the failure would deadlock,
+					// because its report has to wait for this report.
+					failure.Go(failReplica)
+					for range 10_000 {
+						runtime.Gosched()
+					}
+				}
+				told <- dir
+			}
+		})
+		n.replay(&metadata.TopicRecord{Name: "t", TopicID: topicID("t")},
+			&metadata.PartitionRecord{TopicID: topicID("t"), Replicas: []int32{1}, ISR: []int32{1},
+				Leader: 1, Directories: []kafka.UUID{a}})
+		p := n.partition("t")
+		failReplica = func() {
+			p.stop(errors.New("the log has failed"))
+			n.m.reportLost(p.topicID, p.id)
+		}
+		n.move("/b")
+		settle(time.Minute)
+		failure.Wait()
+		var got []kafka.UUID
+		for len(told) > 0 {
+			got = append(got, <-told)
+		}
+		if want := []kafka.UUID{b, kafka.DirLost}; !slices.Equal(got, want) {
+			t.Errorf("the controller was told the directories %v, want %v", got, want)
 		}
 	})
 }
