@@ -4,6 +4,9 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -94,12 +97,11 @@ func TestACommandThatFailsBeforeItReplacesAPasswordWarnsOfNoLockOut(t *testing.T
 	}
 }
 
-func TestAnInterruptedRotationDoesNotLockTheStandbyOut(t *testing.T) {
+func TestARotationThatIsInterruptedWhileItStoresThePasswordLeavesAWayToCopy(t *testing.T) {
 	p := startPair(t)
 	p.link()
 	p.east.rotate("--new-ca")
 	p.east.expect(0, p.apply())
-	// The interruption comes while the primary stores the link's new password.
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
 	p.east.disk.beforeWrite.Store(new(func(data []byte) {
@@ -115,6 +117,38 @@ func TestAnInterruptedRotationDoesNotLockTheStandbyOut(t *testing.T) {
 	// The repair fails if the primary needs long for the commit. The operator then follows the advice.
 	if strings.Contains(output.String(), "stele mirror update NAME --source-command-config "+p.east.adminFile()) {
 		p.west.expect(0, "mirror update east --source-command-config "+p.east.adminFile())
+	}
+	p.east.start() // ends the link's connections, so that the link must log in again
+	p.produce(p.handOut("shop"), "after the interruption")
+	p.west.awaitText("consume orders --from earliest --stop-at-end", "after the interruption")
+}
+
+func TestARotationThatIsInterruptedAfterItHasStoredThePasswordRepairsTheLink(t *testing.T) {
+	p := startPair(t)
+	source := harness.NewMovingAddress(t, p.east.address)
+	p.west.expect(0, "mirror create east --standby --source "+source.Addr)
+	p.east.rotate("--new-ca")
+	p.east.expect(0, p.apply())
+	p.west.awaitText("mirror status east", "has caught up")
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	// The standby's first connection with the new password fails, and interrupts the command.
+	wrongServer := httptest.NewUnstartedServer(nil)
+	wrongServer.Config.ConnState = func(net.Conn, http.ConnState) {
+		source.MoveTo(p.east.address)
+		interrupt()
+	}
+	wrongServer.Start()
+	defer wrongServer.Close()
+	p.east.disk.beforeWrite.Store(new(func(data []byte) {
+		if bytes.Contains(data, []byte(kafka.LinkUser)) && ctx.Err() == nil {
+			source.MoveTo(wrongServer.Listener.Addr().String())
+		}
+	}))
+	var output strings.Builder
+	status := execute(ctx, []string{"init", "rotate", "--yes", "--use-new-ca", "--dir", p.east.dir}, nil, io.Discard, &output)
+	if status == 0 || ctx.Err() == nil || strings.Contains(output.String(), "stele mirror update") {
+		t.Fatalf("the rotation has ended with status %d and %q, want it interrupted without advice on the link", status, output.String())
 	}
 	p.east.start() // ends the link's connections, so that the link must log in again
 	p.produce(p.handOut("shop"), "after the interruption")

@@ -387,6 +387,14 @@ func TestAFailedCommandSaysThatItHasReplacedThePasswordOfAnotherLink(t *testing.
 	p.east.expect(0, "user list", kafka.LinkUser)
 }
 
+func TestANewLinkWarnsThatItReplacesThePasswordOfAnotherLink(t *testing.T) {
+	p := startPair(t)
+	passwordFile := filepath.Join(t.TempDir(), "password")
+	must(t, os.WriteFile(passwordFile, []byte("the password of a link that is down\n"), 0o600))
+	p.east.expect(0, "user create "+kafka.LinkUser+" --password-file "+passwordFile)
+	p.west.expect(0, "mirror create east --standby", "has the user stele-link already", "--source-config")
+}
+
 func TestALinkThatIsLockedOutCopiesAgainAfterTheAdvisedUpdate(t *testing.T) {
 	p := startPair(t)
 	p.link()

@@ -73,6 +73,7 @@ func DeleteLinkUser(ctx context.Context, client *kgo.Client) error {
 }
 
 // NewLinkPassword gives kafka.LinkUser its ACLs and a new password. An earlier password stops working at once.
+// The password is returned with an error too, if the cluster may have stored it. Otherwise it is "".
 func NewLinkPassword(ctx context.Context, client *kgo.Client, mechanism kadm.ScramMechanism) (password string, _ error) {
 	if _, err := CreateACLs(ctx, client, LinkACLs()); err != nil && !IsSecurityDisabled(err) {
 		return "", err
@@ -83,7 +84,11 @@ func NewLinkPassword(ctx context.Context, client *kgo.Client, mechanism kadm.Scr
 	}
 	password = rand.Text()
 	if len(credentials) > 0 {
-		return password, ReplaceLeakedPassword(ctx, client, kafka.LinkUser, password)
+		change, err := saltedChange(ctx, client, kafka.LinkUser, password, false)
+		if err != nil {
+			return "", err
+		}
+		return password, revoke(ctx, client, change)
 	}
 	return password, SetPassword(ctx, client, kafka.LinkUser, password, []kadm.CredInfo{{Mechanism: mechanism, Iterations: MinIterations}})
 }

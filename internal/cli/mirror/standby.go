@@ -158,6 +158,10 @@ func (c *loginChange) repair(ctx context.Context, e *command.Env, client *kgo.Cl
 		"nothing until you run, at the link's own cluster, `stele mirror update NAME --source-command-config %s`",
 		kafka.LinkUser, humanize.ShellQuote(adminFile))
 	mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{Link: spec.Name})
+	if err != nil && c.addsUser {
+		// No link could log in before, so no link is locked out.
+		return fmt.Errorf("the other cluster may keep the user %s, which the next attempt will use", kafka.LinkUser)
+	}
 	if err != nil {
 		return lockedOut
 	}
@@ -187,7 +191,7 @@ func (c *loginChange) repair(ctx context.Context, e *command.Env, client *kgo.Cl
 }
 
 // checkLoginIsFree fails if a link is logged in at the cluster of adminFile. All links share one user, so the password of a new link
-// would lock that link out.
+// would lock that link out. If only the user exists, its link may be down or gone for good, so checkLoginIsFree warns.
 func checkLoginIsFree(ctx context.Context, e *command.Env, adminFile string) error {
 	return asAdministrator(ctx, e, adminFile, func(ctx context.Context, _ *command.Env, client *kgo.Client) error {
 		seen, err := clients.DescribeActivity(ctx, client, activity.Query{Principal: "User:" + kafka.LinkUser})
@@ -197,6 +201,15 @@ func checkLoginIsFree(ctx context.Context, e *command.Env, adminFile string) err
 					"`stele mirror status`, or give the new link a user of its own with --source-config; if that other link is gone, run "+
 					"`stele user delete %s` at the source", connection.Host, kafka.LinkUser)
 			}
+		}
+		if err != nil {
+			return err
+		}
+		credentials, err := access.Credentials(ctx, client, kafka.LinkUser)
+		if len(credentials) > 0 {
+			e.PrintProgress(fmt.Sprintf("the other cluster has the user %s already, and the new link replaces its password; if a link in "+
+				"a third cluster uses that password, give that link a user of its own with `stele mirror update NAME --source-config FILE`",
+				kafka.LinkUser))
 		}
 		return err
 	})

@@ -229,7 +229,7 @@ func (c *rotateCommand) replaceLinkPassword(ctx context.Context, client *kgo.Cli
 		err = fmt.Errorf("the password of %s was replaced", kafka.LinkUser)
 	}
 	if err != nil {
-		c.Incomplete(fmt.Errorf("%w; a standby copies nothing until you run there: stele mirror update NAME --source-command-config %s",
+		c.Incomplete(fmt.Errorf("%w; if a standby has stopped copying, run there: stele mirror update NAME --source-command-config %s",
 			err, c.report.path(provision.AdminFile)))
 	}
 	return nil
