@@ -128,6 +128,26 @@ func TestLowestVerifiedSequenceGoesFirst(t *testing.T) {
 	}
 }
 
+// The network can deliver a request long after the producer has sent its batch again, and has written others since.
+func TestADelayedOldBatchDoesNotBlockTheNextTransaction(t *testing.T) {
+	t.Parallel()
+	x := newTester(t, Config{}).open()
+	const written = 8 // more than the five batches that are recognized as duplicates
+	for sequence := range int32(written) {
+		b := idempotent(1, 0, sequence, 1, true)
+		g, err := x.log.GuardTxn(b, false)
+		succeed(t, err)
+		_, err = x.verified(b, g)
+		succeed(t, err)
+	}
+	x.end(marker(1, 0, true, 0))
+	delayed, next := idempotent(1, 0, 0, 1, true), idempotent(1, 0, written, 1, true)
+	_, err := x.verified(delayed, x.guarded(delayed, false))
+	expectErrorType[*producer.OutOfOrderSequenceError](t, "the append of the delayed batch", err)
+	_, err = x.verified(next, x.guarded(next, false))
+	expectCause(t, "the error of the next batch", err, nil)
+}
+
 // An unknown producer must start at sequence 0 only in transaction.version 2. Disabling verification admits unverified
 // batches, but version 2 still uses guards.
 func TestVerificationOff(t *testing.T) {

@@ -139,7 +139,8 @@ type CheckOptions struct {
 	Unverified bool
 	// GuardExpired is set if the transaction that was verified has ended since.
 	GuardExpired bool
-	// MaxFirstSequence is the lowest sequence awaiting verification, or math.MaxInt32. A batch must not overtake it.
+	// MaxFirstSequence is the lowest sequence awaiting verification, or math.MaxInt32. The first batch of an unknown
+	// producer must not overtake it.
 	MaxFirstSequence int32
 	// TxnV2 is set for transaction.version 2, in which a new producer must start at sequence 0.
 	TxnV2 bool
@@ -171,10 +172,12 @@ func (p *Table) Check(b record.Batch, o CheckOptions) (duplicate *BatchMetadata,
 	if !client {
 		return nil, nil
 	}
-	if first > o.MaxFirstSequence {
-		return nil, &OutOfOrderSequenceError{b.ProducerID(), e, o.MaxFirstSequence, first, last}
-	}
 	if st == nil {
+		// For a known producer, checkSequence admits only the next batch. This limit would reject that batch too, if a
+		// delayed request with an old sequence had asked for verification.
+		if first > o.MaxFirstSequence {
+			return nil, &OutOfOrderSequenceError{b.ProducerID(), e, o.MaxFirstSequence, first, last}
+		}
 		if first != 0 && o.TxnV2 {
 			return nil, &OutOfOrderSequenceError{b.ProducerID(), e, 0, first, last}
 		}
