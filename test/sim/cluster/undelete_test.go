@@ -63,7 +63,7 @@ func (a *admin) giveUpLostTopic(ctx context.Context) {
 			// A broker that has lost its copy without any fault keeps the cluster from converging, which fails the run.
 			mustHaveLog := func(id int32) bool {
 				copies := a.w.hosts[id-1].historyOf(p)
-				hadLog := slices.ContainsFunc(copies.Past, func(c oracle.PastCopy) bool { return len(c.Before) > 0 })
+				hadLog := slices.ContainsFunc(copies.Past, func(c oracle.PastCopy) bool { return c.Before.WasCreated() })
 				return len(copies.Present) > 0 || (hadLog && a.w.hosts[id-1].lost(true).IsZero())
 			}
 			if p.leader < 0 && len(p.elr) == 0 && !slices.ContainsFunc(p.lastKnown, mustHaveLog) {

@@ -154,6 +154,12 @@ func (c Copy) offsetOf(s Sought) (offset int64, found bool) {
 	return offset, found
 }
 
+// WasCreated reports whether the copy has a log with a topic ID or a segment. A full disk can stop the creation of a log when only
+// its directory exists.
+func (c Copy) WasCreated() bool {
+	return slices.ContainsFunc(c, func(l Log) bool { return l.Topic != (kafka.UUID{}) || len(l.segments) > 0 })
+}
+
 // End returns the offset after the last record of the copy.
 func (c Copy) End() (end int64) {
 	for _, l := range c {
