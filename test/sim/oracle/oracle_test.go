@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 )
 
@@ -106,6 +107,23 @@ func TestJudgingALossAllocatesNothingForEachSavedCopy(t *testing.T) {
 	})
 	if allocations > 20 {
 		t.Errorf("%.0f allocations with 1000 saved copies, want at most 20", allocations)
+	}
+}
+
+func TestOnlyADirectoryWithoutATopicIDAndSegmentsCountsAsNeverCreated(t *testing.T) {
+	for name, c := range map[string]struct {
+		copy Copy
+		want bool
+	}{
+		"no directory":                   {nil, false},
+		"an empty directory":             {Copy{{}}, false},
+		"only a topic ID":                {Copy{{Topic: kafka.UUID{1}}}, true},
+		"only an empty segment":          {Copy{{segments: []*segment{{}}}}, true},
+		"a move into an empty directory": {Copy{{}, {Topic: kafka.UUID{1}}}, true},
+	} {
+		if got := c.copy.WasCreated(); got != c.want {
+			t.Errorf("with %s, WasCreated is %t, want %t", name, got, c.want)
+		}
 	}
 }
 
