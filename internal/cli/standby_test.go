@@ -395,6 +395,74 @@ func TestANewLinkWarnsThatItReplacesThePasswordOfAnotherLink(t *testing.T) {
 	p.west.expect(0, "mirror create east --standby", "has the user stele-link already", "--source-config")
 }
 
+// startThirdCluster starts a cluster from `stele init` that does not belong to the pair.
+func (p *pair) startThirdCluster() *site {
+	third := newSite(p.t, "north", filepath.Join(p.t.TempDir(), "north"))
+	if r := runBare("", "init", "--nodes", third.address, "--dir", third.dir); r.status != 0 {
+		p.t.Fatalf("stele init has given %+v, want success", r)
+	}
+	third.start()
+	return third
+}
+
+// pairFileWithReader adds a user with which a third cluster can mirror the topic.
+var pairFileWithReader = strings.Replace(pairFile, "applications:\n", "applications:\n  north: {reads: [orders]}\n", 1)
+
+func TestASwitchoverDoesNotLockOutAThirdClusterThatReadsTheStandby(t *testing.T) {
+	p := startPairOf(t, pairFileWithReader, false)
+	p.link()
+	shop := p.handOut("shop")
+	p.produce(shop, "before the switchover")
+	north := p.startThirdCluster()
+	north.expect(0, "mirror create west --topics orders --source "+p.west.address+" --source-command-config "+p.west.adminFile())
+	north.awaitText("consume orders --from earliest --stop-at-end", "before the switchover")
+
+	for _, flag := range []string{"--dry-run", "--yes"} {
+		p.west.expect(1, "mirror switchover east "+flag, "would lock that link out", "stele mirror update NAME --source-config FILE")
+	}
+
+	north.expect(0, "mirror update west --source-config "+p.handOut("north"))
+	p.west.await("mirror switchover east --dry-run", 0)
+	p.west.expect(0, "mirror switchover east --yes")
+	p.shared.MoveTo(p.west.address)
+	p.produce(shop, "after the switchover")
+	north.awaitText("consume orders --from earliest --stop-at-end", "after the switchover")
+}
+
+func TestAnUpdateAtAThirdClusterDoesNotLockOutTheStandby(t *testing.T) {
+	p := startPairOf(t, pairFileWithReader, false)
+	p.link()
+	north := p.startThirdCluster()
+	// The link has the name of the standby's link, so only the cluster IDs tell the two links apart.
+	north.expect(0, "mirror create east --topics orders --source "+p.east.address+" --source-config "+p.handOut("north"))
+
+	north.expect(1, "mirror update east --source-command-config "+p.east.adminFile(), "would lock that link out")
+
+	p.east.start() // ends the standby's connections, so that its link must log in again
+	p.produce(p.handOut("shop"), "after the update")
+	p.west.awaitText("consume orders --from earliest --stop-at-end", "after the update")
+}
+
+func TestARotationSaysHowAThirdClusterGetsTheNewPasswordOfItsLink(t *testing.T) {
+	p := startPair(t)
+	p.link()
+	north := p.startThirdCluster()
+	north.expect(0, "mirror create west --topics orders --source "+p.west.address+" --source-command-config "+p.west.adminFile())
+
+	advice := "stele mirror update NAME --source-command-config " + p.west.adminFile()
+	for isReplaced := false; !isReplaced; p.west.start() {
+		r := runBare("", "init", "rotate", "--yes", "--dir", p.west.dir)
+		isReplaced = strings.Contains(r.out, "Replaced the nodes' keys")
+		if hasAdvice := strings.Contains(r.err, advice); hasAdvice != isReplaced || (r.status != 0 && !hasAdvice) {
+			t.Fatalf("the rotation has given %+v, want %q in its last step, and no other failure", r, advice)
+		}
+	}
+
+	north.expect(0, "mirror update west --source-command-config "+p.west.adminFile())
+	p.produce(p.handOut("shop"), "after the rotation")
+	north.awaitText("consume orders --from earliest --stop-at-end", "after the rotation")
+}
+
 func TestALinkThatIsLockedOutCopiesAgainAfterTheAdvisedUpdate(t *testing.T) {
 	p := startPair(t)
 	p.link()

@@ -166,11 +166,19 @@ func (s *switchover) prepare(ctx context.Context) error {
 		return err
 	}
 	s.reverseFailure = err
-	s.reverse.Properties, err = s.newLogin()
-	if err != nil {
+	if err := s.renewReverseLogin(ctx); err != nil {
 		return err
 	}
 	return s.checkReverseLink(ctx)
+}
+
+// renewReverseLogin gives the reverse link a new password in this cluster.
+func (s *switchover) renewReverseLogin(ctx context.Context) (err error) {
+	if err := CheckNoOtherClusterLogsIn(ctx, s.client, s.link.SourceClusterID); err != nil {
+		return err
+	}
+	s.reverse.Properties, err = s.newLogin()
+	return err
 }
 
 // followersIn returns the topics that the source mirrors from this cluster, given the source's state.
@@ -214,8 +222,7 @@ func (s *switchover) defineReverseLink(ctx context.Context) error {
 			settings.Standby, settings.ACLs = true, false
 		}
 	} else if needsLogin := s.link.Standby && s.reverse.Properties == nil; needsLogin && s.newLogin != nil {
-		s.reverse.Properties, err = s.newLogin()
-		if err != nil {
+		if err := s.renewReverseLogin(ctx); err != nil {
 			return err
 		}
 	}

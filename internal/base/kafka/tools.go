@@ -43,3 +43,7 @@ const SchemasTopic = "_schemas"
 // LinkUser is the user with which a standby's link reads its source. `stele mirror` creates that user, and keeps its password only
 // in the link. Each cluster of a pair has its own.
 const LinkUser = "stele-link"
+
+// LinkClientIDPrefix, followed by the ID of a link's own cluster, is the client ID with which the link reads its source's metadata.
+// With that client ID, a command can tell which cluster has the password of LinkUser.
+const LinkClientIDPrefix = "stele-mirror-link@"

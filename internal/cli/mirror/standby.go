@@ -94,8 +94,15 @@ func withLogin(ctx context.Context, e *command.Env, client *kgo.Client, adminFil
 	if adminFile == "" {
 		return store()
 	}
+	own, err := admin.RequestCluster(ctx, admin.ViaBootstrap(client))
+	if err != nil {
+		return admin.WrapError("describe the cluster", err)
+	}
 	var change *loginChange
 	failure := asAdministrator(ctx, e, adminFile, func(ctx context.Context, sourceEnv *command.Env, source *kgo.Client) (err error) {
+		if err := mirror.CheckNoOtherClusterLogsIn(ctx, source, own.ClusterID); err != nil {
+			return err
+		}
 		spec.Properties, change, err = changeLogin(ctx, sourceEnv, source)
 		return err
 	})
@@ -216,8 +223,8 @@ func checkLoginIsFree(ctx context.Context, e *command.Env, adminFile string) err
 }
 
 // RenewLinks gives the standby links of one cluster a new password and the current CAs of their source. Both clusters are given by
-// the files of their administrators.
-func RenewLinks(ctx context.Context, e *command.Env, adminFile, sourceAdminFile, sourceClusterID string) error {
+// the files of their administrators. hasLinks reports whether the first cluster has such a link.
+func RenewLinks(ctx context.Context, e *command.Env, adminFile, sourceAdminFile, sourceClusterID string) (hasLinks bool, _ error) {
 	// After Ctrl-C, asAdministrator would report only the interruption, without the advice on a link that is locked out.
 	var renewalErr error
 	err := asAdministrator(ctx, e, adminFile, func(ctx context.Context, _ *command.Env, client *kgo.Client) error {
@@ -228,7 +235,8 @@ func RenewLinks(ctx context.Context, e *command.Env, adminFile, sourceAdminFile,
 		links := slices.DeleteFunc(mirrors.Links, func(link extension.MirrorLinkStatus) bool {
 			return !link.Standby || link.SourceClusterID != sourceClusterID
 		})
-		if len(links) == 0 {
+		hasLinks = len(links) > 0
+		if !hasLinks {
 			return nil
 		}
 		// After a failure, the link to repair is the one that copies. The others have been promoted.
@@ -247,7 +255,7 @@ func RenewLinks(ctx context.Context, e *command.Env, adminFile, sourceAdminFile,
 		})
 		return nil
 	})
-	return cmp.Or(renewalErr, err)
+	return hasLinks, cmp.Or(renewalErr, err)
 }
 
 // readmitLinksOfSource gives the source's links to this cluster a new login, if this cluster was rebuilt and so has lost their user.
@@ -259,7 +267,7 @@ func readmitLinksOfSource(ctx context.Context, e *command.Env, client *kgo.Clien
 	}
 	cluster, err := admin.RequestCluster(ctx, admin.ViaBootstrap(client))
 	if err == nil {
-		err = RenewLinks(ctx, e, sourceAdminFile, e.CommandConfig, cluster.ClusterID)
+		_, err = RenewLinks(ctx, e, sourceAdminFile, e.CommandConfig, cluster.ClusterID)
 	}
 	if err != nil {
 		return fmt.Errorf("the other cluster's old link cannot log in here until the next switchover: %w", err)

@@ -185,7 +185,7 @@ func (c *rotateCommand) start(ctx context.Context, client *kgo.Client) error {
 	}
 	if c.rotation.ReplacesCA {
 		// The other site's link must trust the new CA before the first node uses it.
-		if err := c.renewLinks(ctx); err != nil {
+		if _, err := c.renewLinks(ctx); err != nil {
 			return fmt.Errorf("%w; the rotation has not started; if the other site is gone, empty other.site in %s", err,
 				filepath.Join(c.dir, provision.SiteFile))
 		}
@@ -201,17 +201,18 @@ func (c *rotateCommand) start(ctx context.Context, client *kgo.Client) error {
 }
 
 // renewLinks gives the link with which the other site reads this cluster a new password, and the CAs of this directory.
-func (c *rotateCommand) renewLinks(ctx context.Context) error {
+// hasLinks reports whether there is such a link.
+func (c *rotateCommand) renewLinks(ctx context.Context) (hasLinks bool, err error) {
 	other := c.rotation.OtherSite()
 	if other == "" {
-		return nil
+		return false, nil
 	}
-	err := mirrorcmd.RenewLinks(ctx, c.Env, filepath.Join(other, provision.AdminFile), filepath.Join(c.dir, provision.AdminFile),
+	hasLinks, err = mirrorcmd.RenewLinks(ctx, c.Env, filepath.Join(other, provision.AdminFile), filepath.Join(c.dir, provision.AdminFile),
 		c.rotation.ClusterID())
 	if err != nil {
-		return fmt.Errorf("cannot renew the link of the other site: %w", err)
+		return hasLinks, fmt.Errorf("cannot renew the link of the other site: %w", err)
 	}
-	return nil
+	return hasLinks, nil
 }
 
 // replaceLinkPassword revokes the password of a standby's link, which whoever had the old keys could have set.
@@ -224,13 +225,14 @@ func (c *rotateCommand) replaceLinkPassword(ctx context.Context, client *kgo.Cli
 	if err := access.ReplaceLeakedPassword(ctx, client, kafka.LinkUser, rand.Text()); err != nil {
 		return err
 	}
-	err = c.renewLinks(ctx)
-	if c.rotation.OtherSite() == "" {
+	hasLinks, err := c.renewLinks(ctx)
+	// The password then belongs to a link in a cluster that this directory does not know, and which has no new password yet.
+	if err == nil && !hasLinks {
 		err = fmt.Errorf("the password of %s was replaced", kafka.LinkUser)
 	}
 	if err != nil {
-		c.Incomplete(fmt.Errorf("%w; if a standby has stopped copying, run there: stele mirror update NAME --source-command-config %s",
-			err, c.report.path(provision.AdminFile)))
+		c.Incomplete(fmt.Errorf("%w; if another cluster has stopped copying from this cluster, run there: "+
+			"stele mirror update NAME --source-command-config %s", err, c.report.path(provision.AdminFile)))
 	}
 	return nil
 }

@@ -177,7 +177,7 @@ func (r *round) needsSource() bool {
 
 func (r *round) listTopics(ctx context.Context) error {
 	if r.source == nil {
-		opened, err := openSource(r.definition, r.runner.opts.Source)
+		opened, err := r.runner.openSource(r.definition)
 		if err != nil {
 			return err
 		}

@@ -112,7 +112,7 @@ func (f *pointFollower) cycle(ctx context.Context, follows bool, due time.Time) 
 // ask adds the source's present state to the queue.
 func (f *pointFollower) ask(ctx context.Context) (err error) {
 	if f.source == nil {
-		f.source, err = openSource(f.link.definition, f.link.runner.opts.Source)
+		f.source, err = f.link.runner.openSource(f.link.definition)
 		if err != nil {
 			return err
 		}

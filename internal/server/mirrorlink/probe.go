@@ -40,7 +40,7 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 	if err != nil {
 		return result, err
 	}
-	source, err := openSource(link, r.opts.Source)
+	source, err := r.openSource(link)
 	if err != nil {
 		return result, err
 	}

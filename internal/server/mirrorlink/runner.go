@@ -26,7 +26,7 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// clientID is sent to the source and to the other brokers.
+// clientID is sent to the other brokers of this cluster.
 const clientID = "stele-mirror-link"
 
 // Options configures a Runner. All fields are required, except that Ledger may be nil.

@@ -40,6 +40,7 @@ const maxSourceBrokers = 1000
 // requests while it waits for them. Only topics and close must not run concurrently with anything.
 type source struct {
 	dialer    *sourcedial.Source
+	clientID  string
 	bootstrap []string
 	// brokers has the addresses from the latest Metadata response, by node ID.
 	brokers map[int32]string
@@ -55,13 +56,14 @@ type source struct {
 }
 
 // openSource does no IO. The caller must close the result.
-func openSource(link *metadata.MirrorLink, options sourcedial.Options) (*source, error) {
-	dialer, err := sourcedial.Open(link.Properties.Map(), options)
+func (r *Runner) openSource(link *metadata.MirrorLink) (*source, error) {
+	dialer, err := sourcedial.Open(link.Properties.Map(), r.opts.Source)
 	if err != nil {
 		return nil, fmt.Errorf("the link's client properties cannot be used: %w", err)
 	}
 	return &source{
-		dialer: dialer, bootstrap: link.Bootstrap, clusterID: link.SourceClusterID, conns: map[string]*rpc.Conn{},
+		dialer: dialer, clientID: kafka.LinkClientIDPrefix + r.opts.ClusterID,
+		bootstrap: link.Bootstrap, clusterID: link.SourceClusterID, conns: map[string]*rpc.Conn{},
 	}, nil
 }
 
@@ -99,7 +101,7 @@ func (s *source) reuseOrDial(ctx context.Context, address string) (*rpc.Conn, er
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	var err error
-	if options := (rpc.DialOptions{ClientID: clientID}); clusterID == "" {
+	if options := (rpc.DialOptions{ClientID: s.clientID}); clusterID == "" {
 		conn, clusterID, err = s.dialer.Identify(ctx, address, options)
 	} else {
 		conn, err = s.dialer.Dial(ctx, address, clusterID, options)
