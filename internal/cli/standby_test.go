@@ -14,8 +14,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/cli/provision"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
@@ -443,20 +447,84 @@ func TestAnUpdateAtAThirdClusterDoesNotLockOutTheStandby(t *testing.T) {
 	p.west.awaitText("consume orders --from earliest --stop-at-end", "after the update")
 }
 
+// awaitLinkLogin returns once a link is logged in at the site as kafka.LinkUser.
+func (s *site) awaitLinkLogin() {
+	s.t.Helper()
+	e := &command.Env{Out: io.Discard, Err: io.Discard, CommandConfig: s.adminFile()}
+	harness.Eventually(s.t, time.Minute, 200*time.Millisecond, func() error {
+		return e.WithClient(command.Invocation(s.t.Context(), nil), command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
+			logins, err := mirror.LinkLogins(ctx, client)
+			return harness.Expect(len(logins) > 0, "no link is logged in at %s (error: %v), want one link", s.name, err)
+		})
+	})
+}
+
+// replaceKeysWithAdvice is replaceKeys for a rotation whose last step leaves something to the operator.
+func (s *site) replaceKeysWithAdvice(advice string) {
+	s.t.Helper()
+	for isReplaced := false; !isReplaced; s.start() {
+		s.awaitLinkLogin() // after a restart, the link logs in again
+		r := runBare("", "init", "rotate", "--yes", "--dir", s.dir)
+		isReplaced = strings.Contains(r.out, "Replaced the nodes' keys")
+		if hasAdvice := strings.Contains(r.err, advice); hasAdvice != isReplaced || (r.status != 0 && !hasAdvice) {
+			s.t.Fatalf("the rotation has given %+v, want %q in its last step, and no other failure", r, advice)
+		}
+	}
+}
+
+// lockOutWest lets a third cluster take the password of the west's link while the west is down.
+func (p *pair) lockOutWest() (north *site) {
+	north = p.startThirdCluster()
+	north.expect(0, "mirror create east --topics orders --source "+p.east.address+" --source-config "+p.handOut("north"))
+	p.west.node.Stop()
+	p.east.start() // so that the east has no connection of the west any more
+	north.expect(0, "mirror update east --source-command-config "+p.east.adminFile(), "has the user stele-link already")
+	p.west.start()
+	p.east.awaitLinkLogin()
+	return north
+}
+
+func TestAStandbyThatWasLockedOutWhileItWasDownCopiesAgainAfterTheAdvisedSteps(t *testing.T) {
+	p := startPairOf(t, pairFileWithReader, false)
+	p.link()
+	north := p.lockOutWest()
+
+	repair := "mirror update east --source-command-config " + p.east.adminFile()
+	p.west.expect(1, repair, "stele mirror update NAME --source-config FILE")
+	north.expect(0, "mirror update east --source-config "+p.handOut("north"))
+	p.west.await(repair, 0)
+
+	p.produce(p.handOut("shop"), "after the repair")
+	for _, s := range []*site{p.west, north} {
+		s.awaitText("consume orders --from earliest --stop-at-end", "after the repair")
+	}
+}
+
+func TestDeletingTheUserEndsAForeignLoginThatBlocksTheStandby(t *testing.T) {
+	p := startPairOf(t, pairFileWithReader, false)
+	p.link()
+	p.lockOutWest()
+
+	repair := "mirror update east --source-command-config " + p.east.adminFile()
+	p.west.expect(1, repair, "stele user delete stele-link")
+	p.east.expect(0, "user delete stele-link --yes")
+	p.west.await(repair, 0)
+}
+
+func TestARotationNamesAThirdClusterWhoseLoginItGivesToTheStandby(t *testing.T) {
+	p := startPairOf(t, pairFileWithReader, false)
+	p.link()
+	p.lockOutWest()
+	p.east.replaceKeysWithAdvice("stele mirror update NAME --source-config FILE")
+}
+
 func TestARotationSaysHowAThirdClusterGetsTheNewPasswordOfItsLink(t *testing.T) {
 	p := startPair(t)
 	p.link()
 	north := p.startThirdCluster()
 	north.expect(0, "mirror create west --topics orders --source "+p.west.address+" --source-command-config "+p.west.adminFile())
 
-	advice := "stele mirror update NAME --source-command-config " + p.west.adminFile()
-	for isReplaced := false; !isReplaced; p.west.start() {
-		r := runBare("", "init", "rotate", "--yes", "--dir", p.west.dir)
-		isReplaced = strings.Contains(r.out, "Replaced the nodes' keys")
-		if hasAdvice := strings.Contains(r.err, advice); hasAdvice != isReplaced || (r.status != 0 && !hasAdvice) {
-			t.Fatalf("the rotation has given %+v, want %q in its last step, and no other failure", r, advice)
-		}
-	}
+	p.west.replaceKeysWithAdvice("stele mirror update NAME --source-command-config " + p.west.adminFile())
 
 	north.expect(0, "mirror update west --source-command-config "+p.west.adminFile())
 	p.produce(p.handOut("shop"), "after the rotation")

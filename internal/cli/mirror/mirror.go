@@ -246,6 +246,14 @@ func createLink(
 
 // updateLink is mirror.Update, with a new login if the flags name the source's administrator.
 func updateLink(ctx context.Context, e *command.Env, client *kgo.Client, f *linkFlags, spec mirror.MirrorSpec) error {
+	if f.sourceAdmin != "" {
+		err := asAdministrator(ctx, e, f.sourceAdmin, func(ctx context.Context, _ *command.Env, source *kgo.Client) error {
+			return warnOfDisconnectedLink(ctx, e, source, "the other cluster")
+		})
+		if err != nil {
+			return err
+		}
+	}
 	return withLogin(ctx, e, client, f.sourceAdmin, &spec, func() error { return mirror.Update(ctx, client, spec) })
 }
 

@@ -18,7 +18,6 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
-	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/config"
@@ -30,7 +29,6 @@ import (
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/dialcheck"
-	"github.com/stelelog/stele/internal/telemetry/activity"
 )
 
 // otherSitesAdmin returns the administrator's file of the other site, if --command-config is in a directory of a pair from
@@ -201,25 +199,33 @@ func (c *loginChange) repair(ctx context.Context, e *command.Env, client *kgo.Cl
 // would lock that link out. If only the user exists, its link may be down or gone for good, so checkLoginIsFree warns.
 func checkLoginIsFree(ctx context.Context, e *command.Env, adminFile string) error {
 	return asAdministrator(ctx, e, adminFile, func(ctx context.Context, _ *command.Env, client *kgo.Client) error {
-		seen, err := clients.DescribeActivity(ctx, client, activity.Query{Principal: "User:" + kafka.LinkUser})
-		for _, report := range seen.Brokers {
-			for _, connection := range report.Connections {
-				return fmt.Errorf("a link at %s reads that cluster already, and a new login would lock it out; check the link's name with "+
-					"`stele mirror status`, or give the new link a user of its own with --source-config; if that other link is gone, run "+
-					"`stele user delete %s` at the source", connection.Host, kafka.LinkUser)
-			}
-		}
+		logins, err := mirror.LinkLogins(ctx, client)
 		if err != nil {
 			return err
 		}
-		credentials, err := access.Credentials(ctx, client, kafka.LinkUser)
-		if len(credentials) > 0 {
-			e.PrintProgress(fmt.Sprintf("the other cluster has the user %s already, and the new link replaces its password; if a link in "+
-				"a third cluster uses that password, give that link a user of its own with `stele mirror update NAME --source-config FILE`",
-				kafka.LinkUser))
+		if len(logins) > 0 {
+			return fmt.Errorf("a link at %s reads that cluster already, and a new login would lock it out; check the link's name with "+
+				"`stele mirror status`, or give the new link a user of its own with --source-config; if that other link is gone, run "+
+				"`stele user delete %s` at the source", logins[0].Host, kafka.LinkUser)
 		}
-		return err
+		return warnOfDisconnectedLink(ctx, e, client, "the other cluster")
 	})
+}
+
+// warnOfDisconnectedLink precedes a new password at source. It warns if kafka.LinkUser exists there and no link is logged in, because
+// the link that has the password may be down. sourceName is what the warning calls the source.
+func warnOfDisconnectedLink(ctx context.Context, e *command.Env, source *kgo.Client, sourceName string) error {
+	logins, err := mirror.LinkLogins(ctx, source)
+	if err != nil || len(logins) > 0 {
+		return err
+	}
+	credentials, err := access.Credentials(ctx, source, kafka.LinkUser)
+	if len(credentials) > 0 {
+		e.PrintProgress(fmt.Sprintf("%s has the user %s already, and this command replaces its password; if a link in a third cluster "+
+			"uses that password, that link stops copying until you give it a user of its own with `stele mirror update NAME "+
+			"--source-config FILE`", sourceName, kafka.LinkUser))
+	}
+	return err
 }
 
 // RenewLinks gives the standby links of one cluster a new password and the current CAs of their source. Both clusters are given by

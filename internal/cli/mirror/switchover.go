@@ -48,7 +48,12 @@ The two clusters never both accept writes. If the command was interrupted, repea
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
 				o.Source, o.Progress = sourceConnector(ctx, e, &source), waitingProgress(e)
-				o.NewLogin = func() (map[string]string, error) { return newLinkLogin(ctx, e, client) }
+				o.NewLogin = func() (map[string]string, error) {
+					if err := warnOfDisconnectedLink(ctx, e, client, "this cluster"); err != nil {
+						return nil, err
+					}
+					return newLinkLogin(ctx, e, client)
+				}
 				if !cmd.Flags().Changed("clients") {
 					clientsDir = findClientsDir(source.commandConfig, otherSitesAdmin(e), e.CommandConfig)
 				}

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -221,6 +222,10 @@ func (c *rotateCommand) replaceLinkPassword(ctx context.Context, client *kgo.Cli
 	if err != nil || len(credentials) == 0 {
 		return err
 	}
+	// Neither failure may delay the revocation. Without logins, only the advice for a third cluster is missing.
+	logins, _ := mirror.LinkLogins(ctx, client)
+	site, _ := provision.ReadSite(c.dir)
+	third := slices.IndexFunc(logins, func(login mirror.LinkLogin) bool { return !site.Includes(login.ClusterID) })
 	// The other site may be down, or have no link. The old password must end in either case.
 	if err := access.ReplaceLeakedPassword(ctx, client, kafka.LinkUser, rand.Text()); err != nil {
 		return err
@@ -233,6 +238,12 @@ func (c *rotateCommand) replaceLinkPassword(ctx context.Context, client *kgo.Cli
 	if err != nil {
 		c.Incomplete(fmt.Errorf("%w; if another cluster has stopped copying from this cluster, run there: "+
 			"stele mirror update NAME --source-command-config %s", err, c.report.path(provision.AdminFile)))
+		return nil
+	}
+	// The other site has the new password now, so the third cluster cannot get it.
+	if third >= 0 {
+		c.Incomplete(fmt.Errorf("the password of %s was replaced, so the link at %s has stopped copying; if that link is yours, give it a "+
+			"user of its own with `stele mirror update NAME --source-config FILE`", kafka.LinkUser, logins[third].Host))
 	}
 	return nil
 }
