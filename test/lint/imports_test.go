@@ -140,7 +140,7 @@ var layers = []layer{
 	{"admin/transactions", "chans admin", 0},
 	{"admin/desired", "security", noEffects},
 	{"admin/applications", "admin access clients desired groups transactions call metadata security acl", 0},
-	{"admin/mirror", "chans admin access applications groups transactions call record metadata", 0},
+	{"admin/mirror", "chans admin access applications clients groups transactions call record metadata", 0},
 	{"admin/topics", "chans admin backup brokers groups history mirror call events metadata", 0},
 	{"admin/records", "chans admin brokers mirror record topics call", 0},
 	{"admin/payload", "record", 0},
