@@ -19,21 +19,29 @@ var errReplaceable error = &log.StorageError{
 	Op: "open", Err: errors.New("the damaged log is about to be truncated and replicated again"),
 }
 
-// replaceInterval is the time between attempts to truncate one damaged log. Each scans and copies its segments.
+// replaceInterval is the time between attempts to truncate one damaged log in one leader epoch. Each scans and copies its segments.
 const replaceInterval = time.Minute
+
+// replaceAttempt identifies an attempt to truncate a damaged log. An attempt ends without a truncation if the partition loses its
+// leader meanwhile. Without the leader epoch, the replica would then stay offline for replaceInterval under the next leader.
+type replaceAttempt struct {
+	partition   kafka.TopicPartition
+	leaderEpoch int32
+}
 
 // findLeadersOfDamaged lets recovery truncate the logs that it left closed because of damage, if another broker leads
 // their partitions. The metadata alone does not show that: after an outage it can name a leader whose disk is gone.
 // tried has the times of earlier attempts.
-func (m *Manager) findLeadersOfDamaged(ctx context.Context, tried map[kafka.TopicPartition]time.Time) {
-	maps.DeleteFunc(tried, func(_ kafka.TopicPartition, at time.Time) bool { return time.Since(at) > replaceInterval })
+func (m *Manager) findLeadersOfDamaged(ctx context.Context, tried map[replaceAttempt]time.Time) {
+	maps.DeleteFunc(tried, func(_ replaceAttempt, at time.Time) bool { return time.Since(at) > replaceInterval })
 	failed := map[int32]bool{} // so that a hung leader costs one timeout
 	for _, tp := range m.replicas.unopenedWith(log.IsDamagedFlushed) {
 		a, exists := assignmentOf(m.image.Load(), tp)
 		if !exists || !m.ledElsewhere(a.state) || m.o.Leader == nil {
 			continue
 		}
-		if triedRecently := !tried[tp].IsZero(); triedRecently || failed[a.state.Leader] {
+		attempt := replaceAttempt{partition: tp, leaderEpoch: a.state.LeaderEpoch}
+		if triedRecently := !tried[attempt].IsZero(); triedRecently || failed[a.state.Leader] {
 			continue
 		}
 		if !m.leaderResponds(ctx, a) {
@@ -42,7 +50,7 @@ func (m *Manager) findLeadersOfDamaged(ctx context.Context, tried map[kafka.Topi
 		}
 		// The error is checked again, because Apply may have opened or dropped the log during the request.
 		if m.replicas.replaceOpenError(tp, log.IsDamagedFlushed, errReplaceable) {
-			tried[tp] = time.Now()
+			tried[attempt] = time.Now()
 		}
 	}
 }

@@ -69,9 +69,10 @@ func TestDamagedLogIsGivenUpOnlyIfAnotherBrokerShowsThatItLeads(t *testing.T) {
 				if got := n.m.damageOfUnopened(); !slices.Equal(got, want) {
 					t.Errorf("the damage is %+v, want %+v", got, want)
 				}
-				tried := map[kafka.TopicPartition]time.Time{}
+				tried := map[replaceAttempt]time.Time{}
 				if c.triedAgo > 0 {
-					tried[tp] = time.Now().Add(-c.triedAgo)
+					a, _ := assignmentOf(n.img, tp)
+					tried[replaceAttempt{partition: tp, leaderEpoch: a.state.LeaderEpoch}] = time.Now().Add(-c.triedAgo)
 				}
 				n.m.findLeadersOfDamaged(t.Context(), tried)
 				if got := n.m.replicas.openError(tp) == errReplaceable; got != c.replaceable {
@@ -171,6 +172,39 @@ func TestDamagedLogIsKeptIfItsLeaderIsGoneBeforeTheTruncation(t *testing.T) {
 	})
 }
 
+// lateLeader responds to EndOffset only once responds is closed, like a broker that was paused.
+type lateLeader struct {
+	fixedLeader
+	responds chan struct{}
+}
+
+func (l lateLeader) EndOffset(ctx context.Context, q FollowQuery, epoch int32) (partitionstate.OffsetAndEpoch, error) {
+	select {
+	case <-l.responds:
+		return l.fixedLeader.EndOffset(ctx, q, epoch)
+	case <-ctx.Done():
+		return partitionstate.OffsetAndEpoch{}, ctx.Err()
+	}
+}
+
+func TestDamagedLogIsTruncatedSoonAfterItsLeaderReturnsInANewEpoch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leader := lateLeader{responds: make(chan struct{})}
+		n := restartWithDamage(t, func(o *Options) { o.Leader = func(int32) Leader { return leader } })
+		settle(3 * time.Second)
+		n.elect("t", metadata.NoLeader)
+		close(leader.responds) // the response is from the leader epoch that has just ended
+		settle(3 * time.Second)
+		if _, err := n.m.Partition("t", 0); !log.IsDamagedFlushed(err) {
+			t.Fatalf("without a leader the partition gives %v, want a *log.DamagedFlushedError", err)
+		}
+
+		n.elect("t", 2)
+		settle(3 * time.Second)
+		n.wantOffsets(n.partition("t").log(), 0, 3)
+	})
+}
+
 func TestDamagedLogIsListedAndNotScannedAgainOnceItIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := restartWithDamage(t)
@@ -226,7 +260,7 @@ func TestLeaderOfDamagedLogsIsAskedSparingly(t *testing.T) {
 				n.electAll(3, 2)
 				leader := &askedLeader{fixedLeader: fixedLeader{err: c.err}}
 				n.m.o.Leader = func(int32) Leader { leader.open++; return leader }
-				tried := map[kafka.TopicPartition]time.Time{}
+				tried := map[replaceAttempt]time.Time{}
 				for range 2 {
 					for p := range int32(3) {
 						tp := kafka.TopicPartition{Topic: "t", Partition: p}

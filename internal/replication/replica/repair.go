@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/backoff"
-	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -45,7 +44,7 @@ type repairState struct {
 // repair checks suspected segments and repairs damaged ones until ctx is done.
 func (s *scrubber) repair(ctx context.Context) {
 	states := map[*Partition]*repairState{}
-	reopened := map[kafka.TopicPartition]time.Time{}
+	reopened := map[replaceAttempt]time.Time{}
 	before := s.snapshot().Damaged // found by the previous process
 	for sleep(ctx, scrubPoll) {
 		s.m.findLeadersOfDamaged(ctx, reopened)
