@@ -32,6 +32,10 @@ type lookup struct {
 	since                time.Time // target of a by-duration reset; fixed, so that no record ages out between retries
 
 	search *epochSearch // set if the lookup only completes the position with its epoch
+
+	// generationBeforeSeek is the generation of the record that the program may have had in hand when it began a seek.
+	// It is unknown for other lookups, and once the topic has been recreated or rolled back.
+	generationBeforeSeek Optional[uint64]
 }
 
 // next returns the request for the current step. requestedEpoch is used by stepCheck.
@@ -68,7 +72,15 @@ func (l *lookup) take(response offsetResponse) {
 
 // beginLookup starts a lookup. With causeUndecided, the position remains committable until the cause is known.
 func (m *machine) beginLookup(cause Cause, policy ResetPolicy) {
-	m.lookup = &lookup{cause: cause, policy: policy}
+	next := &lookup{cause: cause, policy: policy}
+	if cause == CauseSeek {
+		next.generationBeforeSeek = Known(m.generation)
+		if m.seeksByPolicy() {
+			// One handler has called SeekToBeginning and then SeekToEnd. Its record is from before both.
+			next.generationBeforeSeek = m.lookup.generationBeforeSeek
+		}
+	}
+	m.lookup = next
 	m.state = awaitValidation
 	if cause != causeUndecided {
 		m.state = awaitReset

@@ -303,6 +303,10 @@ func (m *machine) onMetadata(leader leaderAndEpoch, id [16]byte) (eff effects) {
 		// The older leader epoch is explained, so waiting for a broker that knows a newer one would never end.
 		m.confirmed = confirmations
 		m.generation++
+		if m.lookup != nil {
+			// The record in hand may be from another log, so its offset must not be committed for this log.
+			m.lookup.generationBeforeSeek = Optional[uint64]{}
+		}
 	}
 	switch {
 	case recreated:

@@ -44,6 +44,15 @@ func (m *machine) seekByPolicy(policy ResetPolicy) (eff effects) {
 
 func (m *machine) seeksByPolicy() bool { return m.lookup != nil && m.lookup.cause == CauseSeek }
 
+// deliverDuringSeek is deliver for the record that the program had in hand when it began a seek that is still waiting
+// for the leader. If the partition is revoked before the response arrives, the old position is committed. Unless that
+// position has passed the record, the next owner processes the record again.
+func (m *machine) deliverDuringSeek(generation uint64, epoch int32, from, to int64) {
+	if m.seeksByPolicy() && m.lookup.generationBeforeSeek == Known(generation) {
+		m.deliver(m.generation, epoch, from, to)
+	}
+}
+
 // seekNearest implements Consumer.SeekToNearest.
 func (m *machine) seekNearest(now time.Time) (eff effects) {
 	eff.discard = true

@@ -326,6 +326,7 @@ func (c *Consumer) advanceOver(b *Batch) bool {
 		taken = b.to
 	}
 	if !m.deliver(b.generation, b.epoch, b.settled, taken) {
+		m.deliverDuringSeek(b.generation, b.epoch, b.settled, taken)
 		// A record that was on its way to the program when the partition was lost cannot be committed any more. The
 		// program has it all the same, and must be told if it comes again.
 		wasLost := p.expected.interruption != ""

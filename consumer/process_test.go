@@ -121,6 +121,52 @@ func TestRevocationWaitsForTheRecordInHand(t *testing.T) {
 	})
 }
 
+// SeekToEnd needs a response from the leader. If the partition is revoked first, the next owner starts at the commit.
+func TestRecordWhoseHandlerBeganASeekIsCommittedAtARevocation(t *testing.T) {
+	for name, c := range map[string]struct {
+		handle      func(*virtualCluster, *Record) error
+		wantCommits string
+	}{
+		"the handler succeeds": {func(v *virtualCluster, _ *Record) error { return v.SeekToEnd(tp0) }, "[3 0]"},
+		"the handler seeks twice": {func(v *virtualCluster, _ *Record) error {
+			return errors.Join(v.SeekToBeginning(tp0), v.SeekToEnd(tp0))
+		}, "[3 0]"},
+		"the handler fails": {func(v *virtualCluster, _ *Record) error {
+			return errors.Join(v.SeekToEnd(tp0), errHandler)
+		}, "[2 0]"},
+		"the handler first gives its record back": {func(v *virtualCluster, r *Record) error {
+			return errors.Join(v.Seek(tp0, r.Position()), v.SeekToEnd(tp0))
+		}, "[2 0]"},
+		"the topic is recreated during the seek": {func(v *virtualCluster, _ *Record) error {
+			err := v.SeekToEnd(tp0)
+			v.set(func() { v.id = [16]byte{2} })
+			<-time.After(5 * time.Second)
+			return err
+		}, "[2 0]"},
+	} {
+		virtually(t, name, func(t *testing.T, v *virtualCluster) {
+			v.assigned = []int32{0}
+			v.subscribe(func(o *Options) { o.AutoCommitInterval = time.Second })
+			v.ok(v.Process(v.within(time.Minute), func(_ context.Context, r *Record) error {
+				if r.Offset != 2 {
+					return nil
+				}
+				v.set(func() {
+					v.override[int16(kmsg.ListOffsets)] = func(_ int32, req kmsg.Request) kmsg.Response {
+						return req.ResponseKind() // without the partition, so that the seek cannot finish
+					}
+				})
+				<-time.After(2 * time.Second) // for the automatic commit of the records 0 and 1
+				v.reassign()
+				<-time.After(5 * time.Second) // for the heartbeat that begins the revocation
+				return c.handle(v, r)
+			}, always(Retry)))
+			v.want("assignment", v.Assignment(), "[]")
+			v.wantCommits(c.wantCommits)
+		})
+	}
+}
+
 func TestHangingHandlerBoundsMemoryAndIsCanceledAtShutdown(t *testing.T) {
 	virtually(t, "", func(t *testing.T, v *virtualCluster) {
 		v.grow(0, 1_000_000)

@@ -538,9 +538,9 @@ func TestResetOffsetsCommitsTheEpochOfThePrecedingRecord(t *testing.T) {
 	})
 }
 
-// The position does not pass a record whose handler has begun a seek, and the event of a seek to the beginning waits for the
-// broker's response. A revocation in between cancels that seek, so the next assignment starts at the same record.
-func TestConsumerAnnouncesTheRepeatOfARecordWhoseSeekARebalanceHasCanceled(t *testing.T) {
+// A seek to the beginning waits for the broker's response. A revocation in between cancels that seek, so the next
+// assignment starts at the commit, which must include the record whose handler has begun the seek.
+func TestConsumerDoesNotRepeatARecordWhoseSeekARebalanceHasCanceled(t *testing.T) {
 	withFixture(t, 1, func(f *fixture) {
 		f.create("t", 1)
 		f.create("other", 1)
@@ -569,7 +569,7 @@ func TestConsumerAnnouncesTheRepeatOfARecordWhoseSeekARebalanceHasCanceled(t *te
 			return errors.Join(subscribeErr, c.SeekToBeginning(firstPartition))
 		}, stele.ProcessOptions{}))
 
-		want := []string{string(stele.CauseNoCommit), "0", "1", "2", string(stele.CauseReassigned), "2", "3"}
+		want := []string{string(stele.CauseNoCommit), "0", "1", "2", "3"}
 		if !slices.Equal(seen, want) {
 			f.t.Fatalf("got the records and events %v, want %v", seen, want)
 		}

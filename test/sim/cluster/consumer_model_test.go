@@ -544,6 +544,7 @@ func (m *consumerModel) inject(member *modelMember, r *stele.Record) {
 		member.Pause(tp)
 		m.wg.Go(func() { time.Sleep(10 * time.Second); member.Resume(tp) })
 	case 3:
+		m.w.lines.logf("%s seeks to the beginning of %v", member.name, tp)
 		_ = member.SeekToBeginning(tp) // fails if the partition was lost meanwhile
 	case 6:
 		member.slowRecords.Store(5)
