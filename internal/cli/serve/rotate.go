@@ -222,7 +222,8 @@ func (c *rotateCommand) replaceLinkPassword(ctx context.Context, client *kgo.Cli
 	if err != nil || len(credentials) == 0 {
 		return err
 	}
-	// Neither failure may delay the revocation. Without logins, only the advice for a third cluster is missing.
+	// Neither failure may prevent the revocation. Without logins, only the advice for a third cluster is missing. The logins must be
+	// listed first, because the revocation ends them; a hung broker therefore delays the revocation by one request timeout.
 	logins, _ := mirror.LinkLogins(ctx, client)
 	site, _ := provision.ReadSite(c.dir)
 	third := slices.IndexFunc(logins, func(login mirror.LinkLogin) bool { return !site.Includes(login.ClusterID) })
